@@ -56,7 +56,7 @@ APPLY_NS = 2_000_000
 REPLAY_BYTES = 256 * 1024
 """Payload bytes per disk read when replaying committed entries."""
 REPLAY_SLICE_ENTRIES = 8
-"""Entries replayed between checks of the time slice."""
+"""Entries replayed between checks of whether to yield to the event loop."""
 BOOTSTRAP_TERM = 1
 """Term of the entry that holds a new group's initial membership."""
 
@@ -104,14 +104,14 @@ class Group(Actor):
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
-        `observer` is notified of role changes. `pacing` throttles the replicas passed to `pace`.
+        `observer` is notified of role changes. `throttle` limits catch-up traffic to replicas being added.
         """
         super().__init__(host, f"group/{group}")
         self.group = group
         self.replica = replica
         self.applied_index = 0
         self.failure = ""
-        """The reason this replica is fenced, or an empty string."""
+        """Why this replica was taken out of service, or "" if it is healthy."""
         self.lost = False
         """Whether the disk lost acknowledged data. If so, this replica id must never serve again."""
         self._applied_term = 0
@@ -212,7 +212,7 @@ class Group(Actor):
         return self.core.membership if self.core is not None else Membership({})
 
     def has_quorum(self, is_up: Callable[[int], bool]) -> bool:
-        """Return whether a majority of voters are on live nodes. A quiesced group does not check this itself."""
+        """Return whether a majority of voters are on nodes for which `is_up` is true."""
         voter_sets = self.membership.voter_sets()
         nodes = self.membership.members()
         return has_quorum(voter_sets, lambda voter: is_up(nodes[voter]))
@@ -323,9 +323,9 @@ class Group(Actor):
         )
 
     def release(self) -> None:
-        """Report the live offsets to the log so that unneeded segments can be deleted.
+        """Tell the log which message offsets are still needed, so that it can delete the other segments.
 
-        Does nothing if the state machine has not loaded the snapshot, because its live offsets are then outdated.
+        Does nothing until the state machine has loaded the log's snapshot, because its offsets are outdated.
         """
         if self.applied_index >= self._log.snapshot_index:
             self._log.retain(self._machine.live_entries())
@@ -363,7 +363,7 @@ class Group(Actor):
         self.post((RaftCore.node_up, node_id))
 
     def wake(self) -> None:
-        """Leave quiescence because two nodes disagree about which groups are quiesced."""
+        """Resume this idle replica's heartbeats and timers, because a peer does not consider the group idle."""
         self.post((RaftCore.wake,))
 
     def unreachable(self, node_id: int) -> None:
@@ -411,7 +411,7 @@ class Group(Actor):
         self._set_alarm()
 
     def _tick(self, core: RaftCore, now_ns: int) -> None:
-        """Tick the Raft core if its deadline has passed. Elections first wait for a campaign slot."""
+        """Run the Raft core's timer if it is due. An election waits while too many others run on this node."""
         due_ns = self._deadline_ns(core)
         if due_ns is None or now_ns < due_ns:
             return
@@ -665,7 +665,7 @@ class Group(Actor):
         return self.core.commit if self.core is not None else 0
 
     def _call_core(self, method: Any, *args: Any) -> None:
-        """Pass a background task's result to the Raft core. Bypasses the mailbox so the result cannot go stale."""
+        """Call a Raft core method with a background task's result at once, since queueing could make it stale."""
         if self.core is not None and not self._is_inactive():
             method(self.core, self.host.clock.monotonic_ns(), *args)
             self._process_output()

@@ -11,8 +11,6 @@ from replication.runtime.actor import Promise
 
 
 class PendingRequests:
-    """The unresolved promises of one replica."""
-
     __slots__ = ("_changes", "_confirmed_reads", "_leader_known", "_name", "_reads", "_transfers")
 
     def __init__(self, name: str) -> None:

@@ -17,7 +17,7 @@ class ReplicaLog:
     __slots__ = ("_log", "_on_durable", "_unapplied", "writing")
 
     def __init__(self, log: GroupLog, on_durable: Callable[[int, Exception | None], None]) -> None:
-        """Wrap `log`. `on_durable(io, error)` is called on the event loop, in write order."""
+        """Wrap `log`. `on_durable(write id, error)` is called as each write is synced or fails, in write order."""
         self.writing = False
         """True inside `append` and `truncate_after`, where an already failed disk calls back synchronously."""
         self._log = log

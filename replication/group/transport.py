@@ -1,4 +1,4 @@
-"""Per-replica transport: routes Raft messages to nodes, reports quiescence and requests campaign slots."""
+"""Routes one replica's Raft messages to nodes, reports when it is idle and asks permission to start elections."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ class Links(Protocol):
         """Send a Raft message without blocking. Delivery is not guaranteed."""
 
     def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
-        """Record that a replica has quiesced. A leader also passes the nodes of its quiesced followers."""
+        """Record that an idle replica stopped its heartbeats. A leader also lists its idle followers' nodes."""
 
     def on_woken(self, group: int) -> None:
-        """Record that a replica is no longer quiesced."""
+        """Record that an idle replica resumed its heartbeats and timers."""
 
     def may_campaign(self, group: int, on_granted: Callable[[], None]) -> bool:
-        """Try to take a campaign slot. If none is free, return False and call back when one is."""
+        """Return whether the group may start an election now. If too many are running, call `on_granted` later."""
 
     def end_campaign(self, group: int) -> None:
-        """Release the group's campaign slot or its place in the queue."""
+        """Stop counting the group against the node's limit on concurrent elections."""
 
 
 class GroupTransport:
@@ -37,9 +37,9 @@ class GroupTransport:
     __slots__ = ("_campaigning", "_group", "_links", "_nodes", "_on_slot", "_quiesced", "awaiting_slot")
 
     def __init__(self, group: int, links: Links | None, on_slot: Callable[[], None]) -> None:
-        """Create the transport. `on_slot` is called when a queued replica may campaign."""
+        """`on_slot` is called when a replica held back by the limit on concurrent elections may start one."""
         self.awaiting_slot = False
-        """Whether the replica is waiting for a campaign slot. Its timer is suspended meanwhile."""
+        """Whether the replica's election is held back by the node's limit on concurrent elections."""
         self._group = group
         self._links = links
         self._on_slot = on_slot
@@ -68,7 +68,7 @@ class GroupTransport:
             self._links.send(self._group, node, message)
 
     def report_state(self, core: RaftCore, failed: bool) -> None:
-        """Report the end of a campaign and any change in quiescence to the peer links."""
+        """Tell the peer links when this replica's election has ended, and when it goes idle or wakes up."""
         links = self._links
         if links is None:
             return
@@ -87,7 +87,7 @@ class GroupTransport:
             links.on_quiesced(self._group, core.term, self.node(core.leader), ())
 
     def may_campaign(self, core: RaftCore) -> bool:
-        """Return whether the Raft core may tick now. A tick that starts an election needs a campaign slot."""
+        """Return False if the replica has to wait because too many elections are running on this node."""
         if self._links is not None and core.role is Role.FOLLOWER and may_campaign(core):
             self._campaigning = True
             self.awaiting_slot = not self._links.may_campaign(self._group, self._slot_granted)

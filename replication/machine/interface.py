@@ -51,9 +51,9 @@ class Entry(Struct, gc=False):
     kind: int
     """Command number from 1 to 254, defined by the state machine, or KIND_NOOP or KIND_MEMBERSHIP."""
     base_offset: int
-    """First offset that the payload covers. Never decreases along the log."""
+    """Offset of the first message in the payload. Never decreases along the log."""
     record_count: int
-    """Number of offsets covered. An entry with none can be deleted as soon as a snapshot includes it."""
+    """Number of messages in the payload. An entry with none can be deleted as soon as a snapshot includes it."""
     payload: Buffer
 
 
@@ -72,13 +72,13 @@ Range = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """A state machine snapshot that, together with the live entries, replaces the log up to `index`."""
+    """A state machine snapshot that replaces the log up to `index`, except entries with still-needed messages."""
 
     index: int
     term: int
     state: bytes | Steps[bytes]
     live: Sequence[Range]
-    """Offsets whose entries at or below `index` must be kept."""
+    """Offset ranges of the messages that are still needed, whose log entries must survive compaction."""
 
 
 class Role(Enum):
@@ -121,11 +121,11 @@ class StateMachine(Protocol):
 
 
 STEP_ITEMS = 256
-"""Items to process per step of incremental work, assuming microseconds per item."""
+"""Items that a long computation processes before yielding, so that the event loop is not blocked."""
 
 
 def gather_steps(values: Iterable[Any]) -> Steps[list[Any]]:
-    """Return the values as a list, replacing each `Steps` generator with its result."""
+    """Return the values as a list, running any generator among them and using its return value instead."""
     result: list[Any] = []
     for value in values:
         result.append((yield from value) if isinstance(value, Generator) else value)
@@ -143,5 +143,5 @@ def run_steps(steps: Steps[T]) -> T:
 
 
 def failure_reason(error: Exception) -> str:
-    """Format an exception as the reason for fencing a replica."""
+    """Format an exception as the reason shown for taking a replica out of service."""
     return str(error) if isinstance(error, NewerVersion) else repr(error)

@@ -16,9 +16,8 @@ K = TypeVar("K")
 N = TypeVar("N", int, str)
 
 CHUNK_ROWS = 256
-"""Rows per encoded chunk."""
 SORT_CHUNK_KEYS = 2_048
-"""Keys sorted per step."""
+"""Keys sorted at a time before yielding to the event loop."""
 
 
 def pack_rows(rows: Iterable[Sequence[Any]]) -> Steps[list[Any]]:
@@ -45,7 +44,7 @@ def unpack_rows(chunks: Iterable[bytes | list[Any]]) -> Iterator[Any]:
 
 
 def sorted_in_steps(keys: Iterable[N]) -> Steps[Iterator[N]]:
-    """Sort keys incrementally and return an iterator over them."""
+    """Return an iterator over the sorted keys, yielding between chunks so the event loop is not blocked."""
     remaining = iter(keys)
     parts: list[list[N]] = []
     while part := sorted(islice(remaining, SORT_CHUNK_KEYS)):

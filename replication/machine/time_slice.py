@@ -32,7 +32,7 @@ class TimeSlice:
             self._since_ns = self._clock.monotonic_ns()
 
     async def finish(self, work: T | Steps[T]) -> T:
-        """Run incremental work in time slices and return its result. A plain value is returned as is."""
+        """Run a generator to its return value, letting other tasks run in between. Return other values as is."""
         while isinstance(work, Generator):
             try:
                 next(work)

@@ -26,16 +26,15 @@ from plait.wire.frames import encode_plain
 from replication.peers.protocol import Refusal
 
 NONCE = "nonce"
-"""Extras key of the per-connection nonce in each side's first message."""
+"""Name of the handshake field that holds each side's random nonce."""
 PROOF = "proof"
-"""Extras key of the HMAC over the handshake transcript."""
+"""Name of the handshake field that holds the HMAC of the messages so far."""
 SECRET = "secret"
 """Refusal code for a wrong, missing or unexpected cluster secret."""
 DIALER = "dialler"
 ACCEPTOR = "acceptor"
 
 NONCE_BYTES = 32
-"""Size of a handshake nonce."""
 SCRYPT_BYTES_MAX = 64 << 20
 """Memory limit for key derivation, which runs once and takes 16 MiB for about 60 ms."""
 SCRYPT_COST = 1 << 14
@@ -80,7 +79,7 @@ class Authenticator:
         self._transcript = b""
 
     def sign(self, message: list[Any]) -> list[Any]:
-        """Return the message with a proof added. An acceptor signs only after verifying the dialer."""
+        """Return the message with an HMAC added. The accepting node signs only after authenticating its peer."""
         if self._key is None or (self._role == ACCEPTOR and not self._peer_verified):
             return message
         extras = dict(message[-1])

@@ -1,4 +1,4 @@
-"""Actor that grants free election slots to waiting Raft groups."""
+"""Actor that lets waiting Raft groups start elections as the node's limit on concurrent elections allows."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replication.runtime.actor import Actor, Host, MailboxFull
 
 
 class CampaignScheduler(Actor):
-    """Drives a `CampaignLimiter` with the clock. Mailbox messages only wake the actor."""
+    """Calls back waiting Raft groups when `CampaignLimiter` lets them start an election."""
 
     def __init__(self, host: Host, campaigns: CampaignLimiter) -> None:
         super().__init__(host, "peers/campaigns")
@@ -18,7 +18,7 @@ class CampaignScheduler(Actor):
         self._callbacks: dict[int, Callable[[], None]] = {}
 
     def may_start(self, group: int, on_granted: Callable[[], None]) -> bool:
-        """Return whether the group may campaign now. If not, the callback runs when it gets a slot."""
+        """Return whether the group may start an election now. If not, `on_granted` is called when it may."""
         granted = self._campaigns.may_start(group, self.host.clock.monotonic_ns())
         if granted:
             self._callbacks.pop(group, None)
@@ -34,7 +34,6 @@ class CampaignScheduler(Actor):
             self.post(None)
 
     def handle(self, messages: list[Any]) -> None:
-        """Grant free slots to waiting groups."""
         while (group := self._campaigns.next(self.host.clock.monotonic_ns())) is not None:
             try:
                 self._callbacks.pop(group)()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 class CampaignLimiter:
-    """Election slots and the queue of groups waiting for one."""
+    """A FIFO semaphore for Raft elections: each running election holds one of a fixed number of slots."""
 
     def __init__(self, slots: int, hold_ns: int) -> None:
         self._slots = slots

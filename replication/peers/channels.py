@@ -1,8 +1,9 @@
-"""Request/response multiplexing over named channels on the bulk connection, without I/O.
+"""Multiplexes the RPCs between two nodes over one connection, without I/O. A channel name selects the handler.
 
-A request is an ASK item followed by MORE items. Its response is ANSWER followed by MORE_ANSWER, or FAILED. FORGET
-cancels a request. Payloads are sent in interleaved chunks. Single-chunk payloads go first, but every frame carries
-at least one chunk of a waiting larger payload. All pending requests fail when the connection ends.
+A frame is a list of items. A request is a REQUEST item followed by MORE_REQUEST items. Its response is RESPONSE
+followed by MORE_RESPONSE, or FAILED. CANCEL cancels it. Payloads are sent in interleaved chunks. Single-chunk
+payloads go first, but every frame carries at least one chunk of a waiting larger payload. All pending requests
+fail when the connection ends.
 """
 
 from __future__ import annotations
@@ -41,9 +42,8 @@ HEADER_BYTES_MAX = 64 << 10
 FRAME_HEADS_BYTES = 64 << 10
 """Total header size at which a frame is considered full."""
 CHANNEL_LENGTH_MAX = 64
-"""Maximum characters in a channel name."""
 ITEM_BYTES = 64
-"""Estimated overhead of a frame item, excluding its header."""
+"""Estimated framing overhead of each chunk, excluding the request or response header."""
 WAITING_MAX = 65_536
 """Maximum queued items. A peer that exceeds it by not reading its responses is disconnected."""
 
@@ -64,7 +64,7 @@ _SHAPES: dict[int, tuple[type, ...]] = {
 
 
 class _Outgoing:
-    """A payload being sent in chunks, with the fields of its first item."""
+    """A request or response that is being sent in chunks."""
 
     __slots__ = ("first", "left_bytes", "more", "number", "parts", "total_bytes")
 
@@ -76,7 +76,7 @@ class _Outgoing:
         self.total_bytes = self.left_bytes = sum(map(len, self.parts))
 
     def next_chunk(self, size_bytes: int, parts: list[Buffer]) -> list[Any]:
-        """Append the next chunk's bytes to `parts` and return its item fields."""
+        """Append the next chunk's bytes to `parts` and return the frame fields that describe it."""
         chunk_bytes = min(size_bytes, self.left_bytes)
         self.left_bytes -= chunk_bytes
         fields = [self.more, self.number, chunk_bytes] if self.first is None else self._first_item(chunk_bytes)

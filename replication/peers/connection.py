@@ -28,7 +28,6 @@ READ_BYTES_MAX = 256 * 1024
 SEND_BYTES = 256 * 1024
 """Maximum bytes per socket write. The peer must accept each write within `stall_ms`."""
 HANDSHAKE_READ_BYTES = 4_096
-"""Socket read size during the handshake."""
 HOLD_NS = 2_000_000
 """Time spent processing received frames before yielding to the event loop."""
 
@@ -75,7 +74,6 @@ class Connection:
             self._wake.set()
 
     def close(self) -> None:
-        """Stop reading and writing."""
         self._scope.cancel()
 
     async def run(self, handler: FrameHandler) -> None:

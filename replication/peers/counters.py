@@ -11,7 +11,7 @@ class Counters:
 
     frames_sent: int = 0
     bytes_sent: int = 0
-    """Counts closed connections only, as does `bytes_received`."""
+    """Bytes sent on connections that have since closed. `bytes_received` also excludes open connections."""
     bytes_received: int = 0
     campaigns: int = 0
     """Times that a Raft group on this node was allowed to campaign."""
@@ -29,7 +29,7 @@ class Counters:
     """Messages dropped because the group's mailbox was full."""
     beats_heard: int = 0
     mismatches: int = 0
-    """Times that groups were woken because two nodes disagreed about which groups are quiesced."""
+    """Times that idle Raft groups were woken because two nodes disagreed about which groups are idle."""
     connections_made: int = 0
     connections_lost: int = 0
     handshakes_refused: int = 0

@@ -47,14 +47,13 @@ class Link(Protocol):
 
     node: int
 
-    def has_connection(self, kind: str) -> bool:
-        """Return whether a connection of this kind exists."""
+    def has_connection(self, kind: str) -> bool: ...
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
-        """Make this the active connection of its kind. Raises Refusal."""
+        """Start using `connection`, closing any earlier one of the same kind (control or bulk). Raises Refusal."""
 
     async def run(self, connection: Connection) -> None:
-        """Run an adopted connection until it closes."""
+        """Read and write on `connection` until it closes."""
 
     def address_refused(self) -> None:
         """Handle "connection refused" from the peer's address."""
@@ -68,24 +67,23 @@ class DialerOwner(Protocol):
     process: int
     settings: PeerSettings
 
-    def authenticator(self, role: str) -> Authenticator:
-        """Create an authenticator for one handshake in the given role."""
+    def authenticator(self, role: str) -> Authenticator: ...
 
     def last_incarnation(self, node: int) -> Incarnation:
-        """Return the last known incarnation of a node."""
+        """Return the number and random token of the node's most recent known startup."""
 
     async def persist_incarnation(self, identity: Identity) -> None:
-        """Persist a peer's incarnation before its connection is used. Raises Refusal."""
+        """Save the peer's startup number and token, to detect a later rollback of its disk. Raises Refusal."""
 
     def awaits_confirm(self, node: int, kind: str) -> bool:
-        """Return whether an incoming connection of this node and kind awaits its CONFIRM."""
+        """Return whether the node is already connecting to this one, with only the last handshake message left."""
 
     def on_refusal(self, node: int, refusal: Refusal) -> None:
         """Record a handshake that either side refused."""
 
 
 class Dialer:
-    """Maintains one kind of connection to one node."""
+    """Keeps one connection (control or bulk) to a peer open, reconnecting with backoff."""
 
     def __init__(self, link: Link, kind: str, owner: DialerOwner) -> None:
         self._link = link
@@ -194,7 +192,7 @@ class Dialer:
         return None
 
     async def _handshake(self, stream: trio.abc.Stream) -> Connection | None:
-        """Run the handshake and return the adopted connection, or None if refused or no longer needed."""
+        """Run the handshake and return the active connection, or None if refused or the peer connected first."""
         if not self._needed():  # the peer connected first
             return None
         owner, node = self._owner, self._link.node

@@ -17,7 +17,7 @@ from typing import Any
 from plait.wire.errors import BadRequest
 
 BUCKETS = 64
-"""Number of buckets that quiesced groups are divided into by group id."""
+"""Number of hash buckets in which two nodes compare their sets of idle Raft groups."""
 _MASK = (1 << 64) - 1
 
 
@@ -39,16 +39,15 @@ class NodeHeartbeat:
     sequence: int
     """Consecutive number, starting at 1 on each connection."""
     full: bool
-    """If set, buckets missing from `quiesced` are empty. Otherwise they are unchanged."""
+    """Whether `quiesced` describes all idle groups, rather than only the changes since the last heartbeat."""
     needs_full: bool
-    """Whether the sender missed a heartbeat and needs a full one."""
+    """Whether the sender missed a heartbeat and needs the complete summary of idle groups again."""
     wake: list[int]
-    """Mismatched buckets in which the receiver must wake the groups it leads."""
+    """Hash buckets in which the nodes disagree about idle groups. The receiver wakes those it leads in them."""
     quiesced: list[int]
-    """Flattened (bucket, count, digest) triples for the quiesced groups that the sender leads."""
+    """Summary of the idle Raft groups that the sender leads, as flattened (hash bucket, count, digest) triples."""
 
     def to_fields(self) -> list[Any]:
-        """Encode for a control frame."""
         return [self.sequence, self.full, self.needs_full, self.wake, self.quiesced]
 
 
@@ -67,7 +66,7 @@ def _numbers(found: list[Any]) -> bool:
 
 
 class QuiescedGroups:
-    """A set of quiesced groups, with a count and digest per bucket."""
+    """A set of idle Raft groups, summarized as a count and digest per hash bucket for comparison with a peer."""
 
     __slots__ = ("changes", "counts", "digests", "terms")
 
@@ -104,9 +103,9 @@ class HeartbeatState:
 
     def __init__(self, led: QuiescedGroups, followed: QuiescedGroups, mismatch_beats: int) -> None:
         self._led = led
-        """Quiesced groups that this node leads and the peer follows."""
+        """Idle Raft groups that this node leads and the peer follows."""
         self._followed = followed
-        """Quiesced groups that the peer leads and this node follows."""
+        """Idle Raft groups that the peer leads and this node follows."""
         self._mismatch_beats = mismatch_beats
         self._sequence = 0
         self._received_sequence = 0  # highest sequence received
@@ -120,7 +119,6 @@ class HeartbeatState:
         self._wake_buckets: list[int] = []
 
     def next_heartbeat(self) -> NodeHeartbeat:
-        """Build the next heartbeat to send."""
         self._sequence += 1
         full, self._send_full = self._send_full, False
         if full:
@@ -151,7 +149,7 @@ class HeartbeatState:
         return woken if self._needs_full else woken + self._reconcile(heartbeat)
 
     def _reconcile(self, heartbeat: NodeHeartbeat) -> list[int]:
-        """Update the peer's digests and return the locally followed groups in mismatched buckets."""
+        """Compare the peer's summary of idle groups with this node's and return the groups to wake here."""
         unchanged = (
             not heartbeat.full and not heartbeat.quiesced and self._followed_changes == self._followed.changes
         )
@@ -168,7 +166,7 @@ class HeartbeatState:
         return self._followed.in_buckets(dict.fromkeys(mismatched)) if mismatched else []
 
     def _compare(self, before: list[tuple[int, int]]) -> list[int]:
-        """Return the buckets that have differed for `mismatch_beats` heartbeats without changing."""
+        """Return the hash buckets on which the two nodes have disagreed, unchanged, for `mismatch_beats` beats."""
         mismatched = []
         for bucket, mine in enumerate(zip(self._followed.counts, self._followed.digests, strict=True)):
             moved = mine != self._mine[bucket] or before[bucket] != self._theirs[bucket]

@@ -14,14 +14,14 @@ from typing import Any
 TOKEN_BITS = 32
 """Size of the random token drawn at each start."""
 HISTORY_KEPT_MAX = 64
-"""Recent incarnations kept on disk, in addition to the last one that each peer saw."""
+"""Number of this node's recent startups remembered on disk, in addition to the last one that each peer saw."""
 HISTORY_SENT_MAX = 192
-"""Maximum incarnations listed in a handshake."""
+"""Maximum number of past startups that a node lists in a handshake."""
 
 
 @dataclass(frozen=True, slots=True)
 class Incarnation:
-    """One start of a node. Number 0 precedes all real incarnations."""
+    """One startup of a node, numbered from 1. Number 0 means that no startup is known."""
 
     number: int
     token: int = 0

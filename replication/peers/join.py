@@ -122,7 +122,7 @@ def read_join(head: list[Any]) -> Join:
 
 
 def read_challenge(head: list[Any]) -> dict[str, Any]:
-    """Parse a CHALLENGE and return its extras. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
+    """Parse a CHALLENGE and return its optional fields. Raises Refusal if refused or malformed."""
     match head:
         case [int(kind), str(code), str(message), *_] if kind == REFUSED:
             raise RemoteRefusal(code, message)

@@ -46,7 +46,7 @@ _logger = structlog.get_logger("plait.peers")
 
 NS_PER_MS = 1_000_000
 RECENT_SENDER_HEARTBEATS = 10
-"""Minimum heartbeats after sending an append during which a group is notified of a broken connection."""
+"""A Raft group is told of a broken connection for at least this many heartbeats after it last sent entries."""
 
 
 class LinkOwner(DialerOwner, Protocol):
@@ -55,7 +55,7 @@ class LinkOwner(DialerOwner, Protocol):
     counters: Counters
 
     def on_connected(self, node: int, incarnation: Incarnation) -> None:
-        """Record that this incarnation of the node has connected."""
+        """Record that the node has connected, and which of its startups it is running."""
 
     def node_changed(self, node: int, up: bool) -> None:
         """Report that a node came up or went down."""
@@ -67,7 +67,7 @@ class LinkOwner(DialerOwner, Protocol):
         """Notify groups that their messages to the node may have been lost."""
 
     def wake(self, groups: Sequence[int]) -> None:
-        """Wake these quiesced groups."""
+        """Resume heartbeats and timers in these idle Raft groups."""
 
     def handle_request(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         """Dispatch an incoming request to its channel's handler."""
@@ -136,7 +136,7 @@ class PeerLink(Actor):
         return promise
 
     def _notify_bulk(self) -> None:
-        """Wake the bulk writer to send a response or cancellation."""
+        """Wake the task that writes to the RPC connection, to send a response or cancellation."""
         connection = self.connections[BULK]
         if connection is not None:
             connection.notify()
@@ -147,7 +147,7 @@ class PeerLink(Actor):
         return self.connections[kind] is not None
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
-        """Make this the active connection of its kind. Raises Refusal for a removed node or stale incarnation."""
+        """Replace the control or bulk connection. Raises Refusal for a removed peer or rolled-back disk."""
         if self.stopped:
             raise Refusal(NODE_REMOVED, f"node {self.node} was removed from this cluster")
         check_incarnation(identity, self._owner.last_incarnation(self.node))
@@ -172,7 +172,6 @@ class PeerLink(Actor):
         self._set_alarm()
 
     async def run(self, connection: Connection) -> None:
-        """Run an adopted connection until it closes."""
         began_ns = self._clock.monotonic_ns()
         await connection.run(self)
         lasted = self._clock.monotonic_ns() - began_ns >= self._settings.silence_ms * NS_PER_MS
@@ -308,7 +307,7 @@ class PeerLink(Actor):
         self._set_alarm()
 
     def _discount_local_pause(self, now_ns: int) -> None:
-        """Exclude a pause of this process from the peer's silence, since its data may be unread in the socket."""
+        """Extend the peer's heartbeat timeout by the time this process was stalled and not reading."""
         late_ns = now_ns - self._tick_ns if self._tick_ns else 0
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
             for connection in self.connections.values():

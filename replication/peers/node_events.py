@@ -14,7 +14,7 @@ from replication.runtime.actor import Actor, Host, MailboxFull
 _logger = structlog.get_logger("plait.peers")
 
 SLICE_GROUPS = 256
-"""Groups notified per actor turn."""
+"""Raft groups notified before yielding to other actors."""
 
 
 class GroupMember(Protocol):
@@ -25,8 +25,7 @@ class GroupMember(Protocol):
     def receive(self, node_id: int, message: Message) -> None:
         """Accept a Raft message from a node. May raise MailboxFull, which drops the message."""
 
-    def node_down(self, node_id: int) -> None:
-        """Handle a node going down."""
+    def node_down(self, node_id: int) -> None: ...
 
     def node_up(self, node_id: int) -> None:
         """Handle a node coming up, possibly after a restart."""
@@ -35,7 +34,7 @@ class GroupMember(Protocol):
         """Handle the possible loss of messages sent to a node."""
 
     def wake(self) -> None:
-        """Leave quiescence because another replica appears to be awake."""
+        """Resume this idle replica's heartbeats and timers, because another replica appears to be active."""
 
 
 class NodeEvents(Actor):

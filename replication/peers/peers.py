@@ -68,9 +68,9 @@ class Peers:
         self.counters = Counters()
         self.process = environment.random.getrandbits(PROCESS_BITS)
         self.incarnations: dict[int, Incarnation] = {}
-        """Last known incarnation of each node. The owner loads persisted values before connecting."""
+        """Most recent known startup of each node. The caller must load the saved values before connecting."""
         self.save_incarnation: Callable[[int, Incarnation], Awaitable[None]] = _skip_save
-        """Hook that persists a peer's new incarnation before the peer is admitted."""
+        """Hook that saves a restarted peer's startup number and token before its connection is accepted."""
         self.members_only = False
         """Whether to refuse unknown nodes, except those whose id shows that they may have just joined."""
         self.on_stale_disk: Callable[[str], None] = lambda message: None
@@ -190,9 +190,9 @@ class Peers:
             link.send(group_id, message)
 
     def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
-        """Record that a replica quiesced. On the leader, `follower_nodes` lists the nodes that agreed.
+        """Record that an idle replica stopped its heartbeats. A leader also lists its idle followers' nodes.
 
-        Node heartbeats compare these records and wake any group that is quiesced on one side only.
+        Nodes compare these records and wake any group that only one of them considers idle.
         """
         self.on_woken(group)
         mine = self.identity.node_id
@@ -205,21 +205,21 @@ class Peers:
         self._quiesced_by_group[group] = sets
 
     def on_woken(self, group: int) -> None:
-        """Record that a replica left quiescence. Must be called on every wake-up."""
+        """Record that an idle replica resumed its heartbeats and timers. Must be called on every wake-up."""
         for quiesced in self._quiesced_by_group.pop(group, ()):
             quiesced.discard(group)
 
     def may_campaign(self, group: int, on_granted: Callable[[], None]) -> bool:
-        """Return whether the group may campaign now. If not, the callback runs when it gets an election slot.
+        """Return whether the group may start an election now. If too many are running, call `on_granted` later.
 
-        The group holds the slot until `end_campaign` is called or `campaign_ms` has passed.
+        The election counts against the limit until `end_campaign` is called or `campaign_ms` has passed.
         """
         granted = self._campaigns.may_start(group, on_granted)
         self.counters.campaigns += granted
         return granted
 
     def end_campaign(self, group: int) -> None:
-        """Release the group's election slot or stop waiting for one."""
+        """Stop counting the group against the node's limit on concurrent elections."""
         self._campaigns.release(group)
 
     # channels
@@ -468,4 +468,4 @@ async def _refuse_join(join: Join) -> Joined:
 
 
 async def _skip_save(node: int, incarnation: Incarnation) -> None:
-    """Default hook for owners that do not persist incarnations."""
+    """Default for `Peers.save_incarnation`, which saves nothing."""

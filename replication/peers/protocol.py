@@ -38,14 +38,13 @@ HANDSHAKE_BYTES_MAX = 4_096
 FRAME_BYTES_MAX = 80 << 20
 """Maximum frame size accepted from a peer. Fits the largest record plus overhead."""
 FIELDS_BYTES_MAX = 1 << 20
-"""Largest CBOR part of a sealed frame."""
+"""Maximum size of a frame's CBOR-encoded fields, excluding its raw payload."""
 CLUSTER_ID_LENGTH_MAX = 128
-"""Maximum characters in a cluster id."""
 NUMBER_MAX = (1 << 63) - 1
 """Maximum value of an integer field."""
 
 PAST = "past"
-"""Extras key of the node's incarnation history in HELLO and WELCOME."""
+"""Name of the handshake field that lists a node's recent startups, used to detect a disk rollback."""
 STALE_DISK = "older_life"
 """Refusal code for a node whose disk was rolled back."""
 NODE_REMOVED = "forgotten"
@@ -79,7 +78,7 @@ class Identity:
     store_incarnation: int
     """Number of times the node's store was opened. Decreases only if the disk is rolled back."""
     past: Mapping[int, int] = field(default_factory=dict, hash=False)
-    """Tokens of recent incarnations by number, or empty if the node has none."""
+    """The random token drawn at each recent startup, by startup number. Lets peers detect a disk rollback."""
 
     @property
     def incarnation(self) -> Incarnation:
@@ -92,7 +91,7 @@ class Hello:
 
     identity: Identity
     process: int
-    """Random process id, which distinguishes two incarnations with the same number."""
+    """Random id of the sending process, which reveals a restart even if the startup number is unchanged."""
     kind: str
     target: int
     """Id of the node that the dialer expects to reach."""
@@ -155,7 +154,7 @@ class RemoteRefusal(Refusal):
     """A refusal received from the peer."""
 
     authenticated = True
-    """Whether the refusal passed the cluster secret check, which is trivial if neither side has a secret."""
+    """Whether the sender proved that it knows the cluster secret. Also true if neither side has a secret."""
 
 
 def confirm_header() -> list[Any]:
@@ -243,7 +242,7 @@ def read_welcome(head: list[Any]) -> Welcome:
 
 
 def read_confirm(head: list[Any]) -> dict[str, Any]:
-    """Parse a CONFIRM and return its extras. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
+    """Parse a CONFIRM and return its optional fields. Raises Refusal if the peer refused or it is malformed."""
     match head:
         case [int(kind), str(code), str(message), *_] if kind == REFUSED:
             raise RemoteRefusal(code, message)
@@ -266,7 +265,7 @@ def _is_valid(cluster: str, *numbers: int) -> bool:
 
 
 def _past(extras: dict[str, Any]) -> dict[int, int]:
-    """Extract the incarnation history from the extras. Raises Refusal."""
+    """Return the sender's startup history from a handshake's optional fields. Raises Refusal if malformed."""
     past = decode_history(extras.get(PAST, []))
     if past is None:
         raise _malformed("the incarnation history must be pairs of numbers")
@@ -316,7 +315,7 @@ def _check_identity(theirs: Identity, mine: Identity, seen: Incarnation) -> None
 
 
 def check_incarnation(theirs: Identity, seen: Incarnation) -> None:
-    """Raise Refusal if the node's history lacks the incarnation `seen`: its disk was rolled back or replaced."""
+    """Raise Refusal if the peer has no record of its startup `seen`: its disk was rolled back or replaced."""
     if not seen.is_in_history(theirs.store_incarnation, theirs.past):
         raise Refusal(
             STALE_DISK,
@@ -344,7 +343,7 @@ def seal(kind: int, fields: Sequence[Any], parts: Sequence[Buffer] = ()) -> byte
 
 
 def unseal(head: list[Any], payload: memoryview) -> tuple[int, list[Any], memoryview]:
-    """Verify a sealed frame and return its kind, fields and raw bytes. Raises BadRequest if it is corrupt."""
+    """Verify a frame's checksum and return its kind, fields and raw bytes. Raises BadRequest if it is corrupt."""
     match head:
         case [int(kind), int(size)] if 0 <= kind <= 255 and 0 < size <= FIELDS_BYTES_MAX:
             pass

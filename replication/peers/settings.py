@@ -37,7 +37,7 @@ class PeerSettings:
     frame_bytes: int = MEBIBYTE
     """Payload size at which a control frame is considered full."""
     bulk_beat_ms: int = 1_000
-    """Interval between heartbeats on the bulk connection."""
+    """Interval between heartbeats on the bulk connection, which carries RPCs and snapshots."""
     bulk_silence_ms: int = 5_000
     """Silence after which the bulk connection is reopened. This does not mark the peer as down."""
     chunk_bytes: int = 64 * KIBIBYTE
@@ -47,12 +47,12 @@ class PeerSettings:
     requests_max: int = 4_096
     """Maximum requests in flight per peer and direction."""
     request_bytes: int = 80 * MEBIBYTE
-    """Maximum payload of in-flight requests and queued responses. Must fit the largest record plus others."""
+    """Maximum total payload of the RPCs in flight per peer and direction. Must exceed the largest message."""
     payload_bytes_max: int = 72 * MEBIBYTE
     """Maximum payload of one request or response. Fits the largest record plus overhead."""
     campaigns_max: int = 256
     """Maximum Raft groups on this node that may campaign at once."""
     campaign_ms: int = 3_000
-    """Time after which an unfinished campaign loses its election slot."""
+    """Time after which an unfinished election stops counting against `campaigns_max`."""
     mismatch_beats: int = 5
-    """Heartbeats for which two nodes must disagree about quiesced groups before those groups are woken."""
+    """Heartbeats for which two nodes must disagree about which Raft groups are idle before waking those groups."""

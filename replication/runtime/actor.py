@@ -23,7 +23,6 @@ T = TypeVar("T")
 _logger = structlog.get_logger("plait.actors")
 
 MAILBOX_MESSAGES_MAX = 100_000
-"""Maximum number of messages in one actor's mailbox."""
 ACTORS_PER_YIELD = 256
 """Number of actors the host runs before it yields to the event loop."""
 CANCELLED_ALARMS_MAX = 1_024
@@ -141,7 +140,6 @@ class Promise(Generic[T]):
 
 
 def resolved(value: T) -> Promise[T]:
-    """Return an already resolved promise."""
     promise: Promise[T] = Promise()
     promise.resolve(value)
     return promise

@@ -22,7 +22,6 @@ LISTEN_BACKLOG_CONNECTIONS = 1024
 KEEPALIVE_IDLE_S = 30
 """Idle time of an accepted connection before the first TCP keepalive probe."""
 KEEPALIVE_INTERVAL_S = 10
-"""Time between two keepalive probes."""
 KEEPALIVE_PROBES_MAX = 3
 """Unanswered keepalive probes after which the kernel closes the connection."""
 PWRITEV_PARTS_MAX = 512

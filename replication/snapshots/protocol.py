@@ -30,13 +30,13 @@ class TransferSettings:
     chunk_bytes: int = 1 << 20
     """Payload size per response. A larger entry is sent on its own."""
     chunks_in_flight: int = 4
-    """Maximum state chunk requests in flight."""
+    """Maximum number of snapshot chunks requested but not yet received."""
     transfers_max: int = 4
     """Maximum concurrent transfers in each direction."""
     waiting_max: int = 1_024
     """Maximum queued transfers in each direction. Further ones are rejected."""
     wait_ms: int = 250
-    """Delay before a receiver retries after a "wait" response."""
+    """Delay before the receiver asks again after the sender answered that it is busy."""
     timeout_ms: int = 10_000
     """Timeout of one request."""
     tries: int = 5
@@ -64,7 +64,7 @@ class TransferCounters:
     paced_bytes_sent: int = 0
     """State and entry bytes sent to replicas that are being added."""
     waits: int = 0
-    """Number of "wait" responses sent."""
+    """Number of times a receiver was told to wait and ask again."""
     retries: int = 0
     """Number of requests that got no response."""
     bad_checksums: int = 0
@@ -168,7 +168,7 @@ class PartialState:
 
 
 def parse_state_header(head: list[Any]) -> PartialState:
-    """Parse the header of a "state" response. Raises Unavailable for any other header."""
+    """Start an empty download from the response header that describes a snapshot. Raises Unavailable."""
     match head:
         case ["state", int(index), int(term), int(size), int(crc), int(offset)] if size >= 0:
             return PartialState(index, term, size, crc, offset)

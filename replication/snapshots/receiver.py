@@ -39,7 +39,7 @@ from replication.storage.snapshot_install import SnapshotInstall
 
 FIRST_OFFSET = -(1 << 63)
 SKIPS_MAX = 64
-"""Maximum index ranges that a receiver reports as present. Entries in further ranges are sent again."""
+"""Maximum ranges of log entries that a receiver can list as already stored. Any others are sent again."""
 RESTARTS_MAX = 8
 """Maximum restarts of a transfer because the sender took a newer snapshot."""
 PARTIALS_MAX = 16
@@ -73,8 +73,8 @@ class SnapshotTransfers:
     ) -> None:
         """Start serving snapshot requests.
 
-        `log_of` and `group_of` map between cluster-wide group ids and local logs. `is_paced(group, node)` is true
-        for a replica that is being added, which `pacing` throttles.
+        `log_of` and `group_of` map between cluster-wide group ids and local logs. `throttle` limits the traffic to
+        replicas for which `is_throttled(group, node)` is true.
         """
         throttle = throttle or Throttle(environment.clock)
         settings = settings or TransferSettings()
@@ -233,7 +233,7 @@ class _Download:
     # ---- entries
 
     async def _fetch_entries(self, install: SnapshotInstall) -> int | None:
-        """Stage all missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
+        """Download the missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
         longest = sorted(install.present, key=lambda one: one[0] - one[1])[:SKIPS_MAX]
         skip = [list(one) for one in sorted(longest)]
         offset: int | None = FIRST_OFFSET if install.next_offset is None else install.next_offset

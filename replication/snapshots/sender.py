@@ -30,7 +30,7 @@ class _Upload:
     """One transfer to another node."""
 
     key: tuple[int, int]
-    """(node, group)."""
+    """The receiving node's id and the Raft group id."""
     log: GroupLog
     until_ns: int
     hold_until_ns: int
@@ -45,7 +45,7 @@ class _Upload:
 
 
 class SnapshotSender:
-    """Serves snapshot state and live entries from this node's logs."""
+    """Serves snapshots to other nodes, along with the log entries whose messages are still needed."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class SnapshotSender:
         rate: RateLimiter,
         is_throttled: Callable[[int, int], bool],
     ) -> None:
-        """Create the sender. `rate` applies to the replicas for which `is_paced(group, node)` is true."""
+        """`rate` limits the traffic to replicas for which `is_throttled(group, node)` is true."""
         self._rate = rate
         self._is_throttled = is_throttled
         self._clock = environment.clock

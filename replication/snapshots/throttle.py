@@ -13,7 +13,7 @@ from replication.runtime.environment import Clock
 NS_PER_S = 1_000_000_000
 
 Key = tuple[int, ...]
-"""Identifies a stream of chunks. Each stream may have one chunk waiting."""
+"""Identifies the destination of throttled data, such as (group, replica). Each may have one chunk waiting."""
 
 
 class RateLimiter:
@@ -23,7 +23,7 @@ class RateLimiter:
         """Create the limiter. `bytes_per_s` returns the current limit, or None for unlimited."""
         self._bytes_per_s = bytes_per_s
         self._free_ns = 0
-        """The time at which all current reservations end."""
+        """The earliest time at which the rate limit allows another chunk to be sent."""
 
     def chunk_bytes(self, max_bytes: int) -> int:
         """Return the chunk size to use: one second's worth of bytes, at most `max_bytes`."""

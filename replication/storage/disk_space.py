@@ -29,7 +29,7 @@ class DiskSpace:
         """Free space at the last `poll`."""
 
     def poll(self) -> None:
-        """Measure free space and recreate the ballast file if there is plenty. Raises OSError."""
+        """Measure free space and, if there is plenty, recreate the emergency reserve file. Raises OSError."""
         free_bytes = self.free_bytes = self._disk.free_bytes()
         if free_bytes < self.critical_bytes:
             self.pressure = "critical"
@@ -42,7 +42,7 @@ class DiskSpace:
                 self._create_ballast(wanted)
 
     def release_ballast(self) -> bool:
-        """Delete the ballast file because the disk is full. Return whether the file existed."""
+        """Free space on a full disk by deleting the emergency reserve file. Return whether it existed."""
         self.pressure = "critical"
         if not self._has_ballast:
             return False

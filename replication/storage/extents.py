@@ -18,7 +18,7 @@ from replication.storage.segments import Part
 
 @dataclass(slots=True)
 class Extent:
-    """A contiguous index range stored in one segment part."""
+    """A range of consecutive log indexes stored in one segment file."""
 
     part: Part
     first: int
@@ -30,7 +30,7 @@ class Extent:
 class Extents:
     def __init__(self, parts: Iterable[Part] = ()) -> None:
         self.parts = [part for part in parts if part.visible]
-        """The visible parts, in index order."""
+        """The sections of segment files that still hold entries of this log, in index order."""
         self.parts.sort(key=lambda part: part.first_index)
         self.all = [Extent(part, first, last) for part in self.parts for first, last in part.visible]
         self.all.sort(key=lambda extent: extent.first)

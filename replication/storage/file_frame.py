@@ -23,12 +23,12 @@ CONTENT_START = HEADER_BYTES
 
 
 class UnreadableDirectory(Exception):
-    """A file's directory cannot be read: both copies are damaged."""
+    """Both copies of a segment or snapshot file's table of contents are damaged."""
 
 
 @dataclass(frozen=True, slots=True)
 class DirectoryHeader:
-    """Identifies a file and locates its directory."""
+    """Identifies a segment or snapshot file and locates its directory (table of contents)."""
 
     magic: bytes
     rows: int

@@ -62,11 +62,11 @@ class GroupCapture:
     """Set if the previous snapshot state turns out to be corrupt."""
     parts: list[Part] = field(default_factory=list)
     live_version: int = 0
-    """The log's `live_version` at the capture."""
+    """The log's `live_version` when the flush began, to detect later changes to the needed offsets."""
 
 
 def is_needed(entry: Entry, keep_above: int, live: Sequence[Range] | None) -> bool:
-    """Return whether an entry is after the snapshot or has a live offset. If `live` is None, all offsets are."""
+    """Return whether an entry is after index `keep_above` or has an offset in `live` (None means all offsets)."""
     if entry.index > keep_above:
         return True
     return entry.record_count > 0 and (
@@ -110,7 +110,6 @@ class Flusher:
         self.out_of_space = False
 
     def add(self, number: int) -> None:
-        """Queue a full WAL file for flushing."""
         self.full.append(number)
         self.trigger()
 
@@ -168,7 +167,7 @@ class Flusher:
     # ---- capture
 
     async def _capture(self, through: int) -> list[GroupCapture]:
-        """Capture each group with data in WAL files up to `through`, yielding only between groups."""
+        """Collect the data to flush for each Raft group that wrote to WAL files numbered up to `through`."""
         logs: dict[int, GroupLog] = {}
         for number, touched in self._touched.items():
             if number <= through:
@@ -181,7 +180,7 @@ class Flusher:
         return captured
 
     async def _finish_states(self, captured: list[GroupCapture], through: int) -> None:
-        """Finish serializing the incremental snapshots started by the capture."""
+        """Finish serializing each group's snapshot, yielding so the event loop is not blocked."""
         time_slice = TimeSlice(self._environment.clock)
         for at, item in enumerate(captured):
             try:
@@ -191,7 +190,7 @@ class Flusher:
                 captured[at] = self._capture_log(item.log, through, new_snapshot=False)
 
     def _capture_log(self, log: GroupLog, through: int, *, new_snapshot: bool = True) -> GroupCapture:
-        """Capture one group. If `new_snapshot` is set, also try to checkpoint its state machine."""
+        """Collect one Raft group's data to flush. With `new_snapshot`, also try to snapshot its state."""
         if log.deleted:
             row = SnapshotRow(log.group, log.hard_state, deleted=True)
             return GroupCapture(log, row, b"", [], 0, (), live_version=log.live_version)
@@ -258,7 +257,7 @@ class Flusher:
     async def _write_staged(
         self, item: GroupCapture, install: SnapshotInstall, through: int, written: list[int]
     ) -> None:
-        """Commit the segment files staged by a snapshot install as part of this flush."""
+        """Make the temporary segment files that came with a leader's snapshot permanent."""
         for new in install.files:
             self._add_file(await new.commit(written, through), new)
             item.parts += new.parts
@@ -278,7 +277,7 @@ class Flusher:
     async def _write_snapshots(
         self, captured: list[GroupCapture], through: int
     ) -> tuple[list[SnapshotRow], list[int]]:
-        """Write snapshot file `through`. Return its rows and the numbers of the files it makes obsolete."""
+        """Write this flush's snapshot file. Return its per-group metadata and the obsolete files' numbers."""
         carried, old = self._snapshot_files.plan_carry_over()
         groups = {item.log.group for item in captured}
         carried = [row for row in carried if row.group not in groups and not self._is_obsolete_tombstone(row)]
@@ -355,7 +354,7 @@ class Flusher:
         self._snapshot_files.unregister(old)
 
     def _hides(self, log: GroupLog, cut: TruncatedRange, through: int) -> bool:
-        """Return whether a truncation may still hide entries in some segment."""
+        """Return whether a segment may still hold entries that the log truncation `cut` removed."""
         if cut.through >= through:
             return True
         return any(

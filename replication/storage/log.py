@@ -95,11 +95,10 @@ class GroupLog:
         self.live: Sequence[Range] | None = None
         """The offsets last reported as still needed. None means all offsets."""
         self.live_version = 0
-        """Counts the calls of `retain`."""
+        """Incremented each time `retain` replaces the set of needed offsets."""
         self.source: CheckpointSource | None = None
         self.compact_entry: CompactEntry | None = None
-        """Removes dead records from an entry that the snapshot covers, in a thread. Keeps its index and offsets.
-        """
+        """Hook that strips unneeded messages from an entry during compaction. Keeps its index and offsets."""
         self.pins = 0
         """Number of snapshot transfers reading this log. While nonzero, no new snapshot is taken."""
         self.install: SnapshotInstall | None = None
@@ -139,7 +138,7 @@ class GroupLog:
 
     @property
     def parts(self) -> list[Part]:
-        """The log's segment parts, in index order."""
+        """The sections of segment files that hold this log's entries, in index order."""
         return self.extents.parts
 
     def term_at(self, index: int) -> int | None:
@@ -394,26 +393,26 @@ class GroupLog:
         return damage
 
     def snapshot_damage(self) -> Damage:
-        """Build the Damage for an unreadable snapshot state."""
+        """Return a Damage record saying that this log's snapshot is corrupt."""
         row = self.snapshot_row
         assert row is not None, "the log has no snapshot"
         place = snapshot_name(row.number), row.state_position
         return Damage(*place, "the snapshot has rotted", 0, 0, lost=False, hidden=False)
 
     def last_before(self, through: int) -> tuple[int, int]:
-        """Return the (index, term) at which the log ends as of WAL file `through`."""
+        """Return the (index, term) of the last entry written to WAL files numbered up to `through`."""
         index = (self.tail.first_index_after(through) or self.last_index + 1) - 1
         return index, self.term_at(index) or 0
 
     def report_corruption(self, extent: Extent, error: CorruptEntries) -> None:
-        """Record corruption found in an extent, if the entries still belong to the log."""
+        """Record corrupt entries found in a segment file, if they still belong to the log."""
         index = max(error.first_index, extent.first)
         now = self.extents.find_index(index)
         if now is not None and now.part is extent.part and now.first <= index:
             self._record_corruption(now, error)
 
     def install_parts(self, parts: Iterable[Part]) -> None:
-        """Add segment parts to the log, hiding any truncated entries in them."""
+        """Add sections of segment files to the log, excluding any entries that were truncated."""
         found = list(parts)
         for part in found:
             for cut in self.truncated_ranges:
@@ -458,7 +457,7 @@ class GroupLog:
         return self._snapshots.newest.get(self.group)
 
     def discard_after(self, index: int, through: int) -> None:
-        """Drop the entries after `index` from memory and hide them in segments from flushes up to `through`."""
+        """Drop the entries after `index`, in memory and in segments flushed from WAL files up to `through`."""
         term = self.term_at(index) or 0
         self.truncation_count += 1
         self._newest = None
@@ -587,7 +586,7 @@ def _inside(skip: Sequence[Range], extent: Extent) -> bool:
 
 
 CompactEntry = Callable[[Entry, Sequence[Range]], Entry]
-"""Takes an entry and its log's live offsets, and returns the entry without its dead records."""
+"""Takes an entry and the offsets still needed, and returns the entry without its other messages."""
 Touch = Callable[[int, GroupLog], None]
 """Called with a WAL file number and a log when the log first writes to that file."""
 

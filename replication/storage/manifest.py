@@ -35,9 +35,9 @@ class Manifest(NamedTuple):
     wal_number: int
     """The newest WAL file. Each WAL file's header names the one before it."""
     wal_size_bytes: int
-    """The preallocated size of that file."""
+    """The preallocated size of the newest WAL file."""
     synced_seq: int
-    """The last synced WAL block with records."""
+    """Sequence number of the last non-empty WAL block that was synced."""
     snapshots: list[int]
     segments: list[int]
 
@@ -80,7 +80,7 @@ def read_manifest(disk: Disk) -> Manifest | None:
 
 
 def _write(disk: Disk, manifest: Manifest) -> bool:
-    """Return False if the disk is full. The outdated manifest is then removed, so files can still be deleted."""
+    """Write the manifest. If the disk is full, remove the outdated one instead and return False."""
     body = cbor2.dumps(list(manifest))
     data = _HEADER.pack(MAGIC, FORMAT_VERSION, len(body)) + body
     data += _CRC.pack(crc32c(data))

@@ -37,9 +37,9 @@ class SuspectedLoss:
 
     damage: Damage
     hard_state: bool = False
-    """Whether a later hard state was found."""
+    """Whether the group's term and vote were written again after the lost records."""
     entry_index: int | None = None
-    """Index of the first later entry found."""
+    """Index of the group's first entry after the lost records, or None if there is none."""
 
     def outcome(self, log: GroupLog) -> Damage | None:
         """Return the damage that remains after the whole WAL is replayed, or None if the loss is harmless."""
@@ -202,7 +202,7 @@ class LogBuilder:
                 self._suspect(log, damage)
 
     def _log(self, group: int, damage: Damage) -> GroupLog:
-        """Return a group's log. For an unknown group, create an empty log with a suspected loss."""
+        """Return a group's log. For an unknown group, create an empty one marked as possibly missing data."""
         log = self.logs.get(group)
         if log is None:
             log = self.logs[group] = self._new_log(group)

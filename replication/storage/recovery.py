@@ -35,7 +35,7 @@ from replication.storage.wal_scan import BadPayload, Block, Scan, scan_file
 DAMAGED_SUFFIX = ".damaged"
 """Suffix of a damaged file kept for inspection. Its number is never reused."""
 RELINK_SUFFIX = ".again"
-"""Temporary suffix used while a file is renamed away and back."""
+"""Temporary suffix used while a file is renamed and renamed back, to force its name to disk."""
 SPARE_BYTES_KEPT = 1 << 20
 """Maximum unused bytes of a WAL file buffer that recovered payloads may keep in memory."""
 LOST = "synced records of the write-ahead log are damaged"
@@ -61,7 +61,7 @@ class RecoveredFiles:
     lost: list[tuple[int, Damage]] = field(default_factory=list)
     """Damage that may affect any group, each with the number of the WAL file that it follows."""
     lost_segments: list[tuple[int, Damage]] = field(default_factory=list)
-    """Segment files with an unreadable directory, as (number, damage)."""
+    """Segment files whose table of contents is unreadable, as (file number, damage)."""
     last_block: Block | None = None
     """The final WAL block. It may not be durable, so it is left out of `files` and copied to the next file."""
     to_truncate: list[tuple[int, int]] = field(default_factory=list)
@@ -73,7 +73,7 @@ class RecoveredFiles:
 
     @property
     def echo(self) -> Echo:
-        """The groups in the most recent blocks, to be echoed by the next file's first block."""
+        """Ids of the groups in the last WAL blocks. The next block repeats them in case those are corrupted."""
         if self.last_block is not None:
             return self.last_block.echo
         named: list[tuple[int, ...] | None] = []
@@ -108,7 +108,7 @@ class RecoveredFiles:
 def read_disk(
     disk: Disk, snapshot_files: SnapshotFiles, segment_files: SegmentFiles, manifest: Manifest | None
 ) -> RecoveredFiles:
-    """Read everything that opening needs (blocking). Raises OSError, or StorageFailed if the WAL's end is lost."""
+    """Read the data directory at startup (blocking). Raises OSError, or StorageFailed if the WAL's end is lost."""
     for folder in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER):
         disk.make_folder(folder)
     disk.sync_folder("")
@@ -326,7 +326,7 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result
 
 
 def _rewritten(segment_files: SegmentFiles) -> list[int]:
-    """Return the segment files with rewritten parts whose originals still exist."""
+    """Return the numbers of the segment files written by a compaction whose input files still exist."""
     seen: dict[tuple[int, int, int], None] = {}
     result: dict[int, None] = {}
     for number, file in segment_files.files.items():

@@ -44,7 +44,7 @@ SMALL_FILE_BYTES = 256 * 1024
 SMALL_FILES_MAX = 16
 """Number of small files that triggers a merge."""
 SURVEY_RANGES = 1_000
-"""With at least this many live ranges, live bytes are estimated in a thread."""
+"""Number of needed offset ranges from which a log's size estimate runs in a thread, not on the event loop."""
 
 
 @dataclass(slots=True)
@@ -113,7 +113,7 @@ class SegmentCleaner:
             self.compaction.removed += await self._files.remove_retired(retired)
 
     async def _survey(self) -> dict[int, int]:
-        """Drop dead parts, retire unused files and return the estimated live bytes of each remaining file."""
+        """Mark unneeded segment files for deletion and return the estimated bytes still needed in each other."""
         live_bytes: dict[int, int] = {}
         time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
@@ -133,7 +133,7 @@ class SegmentCleaner:
         return live_bytes
 
     async def _estimates(self, log: GroupLog) -> list[tuple[int, int]]:
-        """Return (file number, estimated live bytes) for each part of a log."""
+        """Return (file number, estimated bytes still needed) for each segment section of a log."""
         count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
         if log.live is None or len(log.live) < SURVEY_RANGES:
             return count()
@@ -169,7 +169,7 @@ class SegmentCleaner:
         return chosen
 
     def _space_budget(self) -> int:
-        """Return the output size limit. Input files are deleted only after the output is durable."""
+        """Return how many bytes a compaction may write, as a share of the free disk space."""
         return self._space.free_bytes * COMPACT_SPACE_PERCENT // 100
 
     # ---- rewriting
@@ -241,7 +241,7 @@ class SegmentCleaner:
             await self._environment.tasks.offload("wal-files", self._space.poll)
 
     def _replace(self, replaced: Sequence[tuple[GroupLog, Part]], parts: Sequence[Part]) -> None:
-        """Switch the logs to their rewritten parts."""
+        """Point each log at the compacted copy of its entries."""
         by_key = {part.key: part for part in parts}
         for log, old in replaced:
             if any(part is old for part in log.parts):  # the part may have been dropped during the rewrite
@@ -283,7 +283,7 @@ def is_dead(log: GroupLog, part: Part) -> bool:
 def _estimates(
     parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
 ) -> list[tuple[int, int]]:
-    """Estimate (file number, live bytes) for each part from its share of live offsets."""
+    """Return (file number, estimated bytes still needed) for each segment section, given the needed offsets."""
     found: list[tuple[int, int]] = []
     for part in parts:
         size_bytes = part.size_bytes
@@ -345,4 +345,3 @@ class Scrubber:
 SCRUB_PAUSE_MS = 3_600_000
 """Pause between scrub passes."""
 SCRUB_READ_BYTES = 128 * 1024
-"""Bytes per read during a scrub."""

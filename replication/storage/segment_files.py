@@ -53,8 +53,6 @@ class SegmentFile:
 
 
 class SegmentFiles:
-    """Tracks, reads and deletes a node's segment files."""
-
     def __init__(self, environment: Environment) -> None:
         self._disk = environment.disk
         self._tasks = environment.tasks
@@ -62,7 +60,7 @@ class SegmentFiles:
         self.retired: dict[int, SegmentFile] = {}
         """Files that no log uses. They are deleted after their last read finishes."""
         self.fresh: dict[int, None] = {}
-        """Files from a running flush. They may look unused because their parts are not attached to logs yet."""
+        """Files written by a running flush. No log refers to them yet, but they must not be deleted."""
         self.changed = True
         """Whether data may have become reclaimable since the segment cleaner's last pass."""
         self.last_number = 0
@@ -71,7 +69,7 @@ class SegmentFiles:
         self._points = 0
 
     def load(self, number: int) -> SegmentFile | None:
-        """Load a file's directory (blocking). Return None if the directory is damaged."""
+        """Load a segment file's table of contents (blocking). Return None if it is damaged."""
         self.last_number = max(self.last_number, number)
         file = self._disk.open(file_name(number))
         try:
@@ -96,7 +94,7 @@ class SegmentFiles:
         return self.last_number
 
     def parts_of(self, group: int) -> Iterator[Part]:
-        """Yield all of a group's parts on disk, including those in retired files."""
+        """Yield the sections of segment files that hold a group's entries, even in files awaiting deletion."""
         for files in (self.files, self.retired):
             for file in files.values():
                 yield from (part for part in file.parts if part.group == group)

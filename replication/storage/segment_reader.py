@@ -9,7 +9,6 @@ from replication.storage.segments import Part, SparseIndex
 from replication.storage.wal_format import RECORD_BYTES, SECTOR_BYTES, EntryRow, decode_entry
 
 READ_BYTES_MIN = 64 * 1024
-"""Minimum read-ahead size."""
 READ_BYTES_MAX = 1 << 20
 """Maximum read-ahead size. A larger entry is still read in one call."""
 
@@ -26,7 +25,7 @@ class CorruptEntries(Exception):
 
 
 class PartReader:
-    """Reads one part of an open segment file."""
+    """Reads one Raft group's section of an open segment file."""
 
     def __init__(self, file: File, seed: int, part: Part, points: SparseIndex) -> None:
         self._file = file

@@ -37,9 +37,9 @@ class NewSegment:
     def add(
         self, group: int, origin: int, entries: Sequence[Entry], sequence: int = 0, dead_records: int = 0
     ) -> None:
-        """Write entries as in `SegmentWriter.add` (blocking). Raises OSError.
+        """Append a Raft group's entries to the segment (blocking). Raises OSError.
 
-        Calls with the same group, origin and sequence number must be consecutive.
+        `group`, `origin` and `sequence` identify a section of the file. Calls for one section must be consecutive.
         """
         if not entries:
             return

@@ -61,7 +61,7 @@ class SparseIndex:
         return self.positions[max(bisect_right(self.offsets, offset) - 1, 0)]
 
     def last_index_around(self, position: int) -> int | None:
-        """Return the last log index before the index point after `position`, or None if there is no such point."""
+        """Return the log index just before the first sampled entry after byte `position`, or None."""
         at = bisect_right(self.positions, position)
         return self.indexes[at] - 1 if at < len(self.positions) else None
 
@@ -79,9 +79,9 @@ class Part:
     last_offset: int = -1
     entries: int = 0
     sequence: int = 0
-    """Distinguishes parts with the same group and origin, which a snapshot install can create."""
+    """Tells apart a group's parts from the same flush. Installing a leader's snapshot can create several."""
     record_count: int = 0
-    """Number of records that were live when the part was written."""
+    """Number of messages that were still needed when the part was written."""
     position: int = 0
     size_bytes: int = 0
     """Total size of entry headers and payloads."""
@@ -142,11 +142,7 @@ class SegmentWriter:
         self._points.append(SparseIndex())
 
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
-        """Append entries in index order.
-
-        `dead_records` counts their records that are no longer needed. Each entry with records must have a live
-        one.
-        """
+        """Append entries in index order. `dead_records` is how many of their messages are no longer needed."""
         part, points, seed = self._parts[-1], self._points[-1], self._seed
         for entry in entries:
             if not points or self._position - points.positions[-1] >= self._index_bytes:
@@ -182,7 +178,7 @@ class SegmentWriter:
         self._file.sync()
 
     def finish(self, origin: int | None = None) -> list[Part]:
-        """Write the index and directory, sync, and return the parts. `origin`, if given, is set on all parts."""
+        """Complete and sync the file and return its per-group sections, setting their `origin` if given."""
         self._end_part()
         for part in self._parts:
             part.origin = part.origin if origin is None else origin
@@ -246,7 +242,7 @@ def encode_part(part: Part) -> bytes:
 
 
 def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
-    """Decode the parts from a verified directory."""
+    """Decode the metadata of each group's section from a segment file's table of contents."""
     parts: list[Part] = []
     at = 0
     for _ in range(rows):

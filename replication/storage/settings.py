@@ -20,7 +20,7 @@ class StorageSettings:
     wal_files_waiting_max: int = 2
     """Full WAL files that may await flushing before `Store.pressure` becomes "busy"."""
     seal_after_ms: int = 50
-    """Idle time before a seal block is written to record that all earlier blocks are synced."""
+    """Idle time before the WAL writes an empty block that tells recovery all earlier blocks were synced."""
     segment_own_bytes: int = 4 * MEBIBYTE
     """A group with at least this many bytes in a flush gets its own segment file."""
     segment_index_bytes: int = 64 * 1024

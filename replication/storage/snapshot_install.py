@@ -50,15 +50,15 @@ class SnapshotInstall:
         self.index = index
         self.term = term
         self.files: list[NewSegment] = []
-        """The staged segment files, in index order."""
+        """Temporary segment files with the entries received so far, in index order."""
         self.state: bytes | None = None
         self.live: Sequence[Range] | None = None
         self.committing = False
         self.staged_bytes = 0
         self.last_staged = 0
-        """Index of the last entry that was staged."""
+        """Index of the last received entry that was written to a temporary file."""
         self.next_offset: int | None = None
-        """The offset after the last staged entry, or None if nothing is staged."""
+        """The message offset at which the download continues, or None if no entry was received yet."""
         self.broken = False
         """Whether the staged files are unusable, for example after a disk error."""
         self.in_flush = False
@@ -138,7 +138,7 @@ class SnapshotInstall:
         self.staged_bytes += size_bytes
 
     def _runs(self, entries: list[Entry], *, begin: bool) -> list[tuple[int, list[Entry]]]:
-        """Group entries by part number. A new part starts after each range that is present locally."""
+        """Split received entries into numbered segment sections, breaking wherever local entries lie between."""
         runs: list[tuple[int, list[Entry]]] = []
         last = self.last_staged
         for entry in entries:
@@ -223,7 +223,7 @@ class SnapshotInstall:
         self._number = number
 
     def due(self, through: int) -> bool:
-        """Return whether the flush up to `through` commits this install. Reject the install if it is outdated."""
+        """Return whether flushing WAL files up to `through` installs this snapshot. Fail it if outdated."""
         if self._ended.is_set() or self._number is None or self._number > through:
             return False
         if self.index < self._log.snapshot_index:
@@ -248,11 +248,11 @@ class SnapshotInstall:
         return found
 
     def sequence_of(self, entry: Entry) -> int:
-        """Return the part number for a surviving local entry. Local parts are even and staged parts are odd."""
+        """Return the segment section number for a kept local entry. It is even; received entries get odd ones."""
         return 2 * bisect_right(self._part_starts, entry.index)
 
     def row(self, through: int) -> SnapshotRow:
-        """Build the group's row for snapshot file `through`, handing the install over to the flush."""
+        """Return the group's metadata for snapshot file `through`, and mark this install as being flushed."""
         self.in_flush = True
         log = self._log
         last, offset = (self.index, self.term), self._last_offset
@@ -283,7 +283,7 @@ class SnapshotInstall:
         self._on_installed()
 
     def _truncated_ranges(self, through: int) -> tuple[TruncatedRange, ...]:
-        """Return the truncations that hide replaced entries in older segments."""
+        """Return the index ranges to ignore in older segments because they were truncated or replaced."""
         cuts = list(self._log.truncated_ranges)
         if not self.keeps_suffix:
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._limit]

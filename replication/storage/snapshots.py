@@ -30,9 +30,9 @@ MAGIC = b"PLAITSNP"
 CARRY_BYTES_MAX = 4 << 20
 """Maximum bytes that one flush copies from old snapshot files."""
 CARRY_BELOW_BYTES = 64 * 1024
-"""An old file is merged into the next one if its current rows are smaller than this."""
+"""An old snapshot file is merged into the next one if less than this much of its data is still current."""
 CARRY_BELOW_PERCENT = 25
-"""An old file is also merged if its current rows make up less than this share of it."""
+"""An old snapshot file is merged into the next one if less than this share of it is still current."""
 READ_TRIES = 2
 """Attempts to read a snapshot state before its group is marked as damaged."""
 
@@ -52,7 +52,7 @@ _DAMAGE = Struct("<QQQQQIII")
 
 @dataclass(frozen=True, slots=True)
 class TruncatedRange:
-    """Hides truncated or replaced indexes (index, last] in segments from flushes up to `through`."""
+    """Log indexes (index, last] that were removed but may remain in segments from WAL files up to `through`."""
 
     through: int
     index: int
@@ -97,11 +97,11 @@ class SnapshotFiles:
         self._disk = environment.disk
         self._tasks = environment.tasks
         self.files: dict[int, dict[int, SnapshotRow]] = {}
-        """Rows by file number and group id."""
+        """Each Raft group's snapshot metadata, by file number and group id."""
         self.newest: dict[int, SnapshotRow] = {}
         self.sizes: dict[int, int] = {}
         self.unreadable: dict[int, None] = {}
-        """Files whose directory is damaged. They are kept."""
+        """Numbers of the snapshot files whose table of contents is damaged. They are not deleted."""
         self.retired: Sequence[int] = ()
         """Files that the last flush made obsolete. They may still be on disk."""
 
@@ -111,7 +111,7 @@ class SnapshotFiles:
         return max(self.files, default=0)
 
     def load(self, number: int) -> None:
-        """Load a file's directory (blocking). Call in ascending file order. Raises OSError."""
+        """Load a file's table of contents (blocking). Call in ascending file order. Raises OSError."""
         file = self._disk.open(file_name(number))
         try:
             header, directory = read_directory(file, MAGIC)
@@ -129,7 +129,7 @@ class SnapshotFiles:
         return await self._tasks.offload("segments", partial(self.read_state, row))
 
     def plan_carry_over(self) -> tuple[list[SnapshotRow], list[int]]:
-        """Return the rows to copy into the next snapshot file, and the old files that this makes obsolete."""
+        """Return the group snapshots to copy into the next file, and the old files that can then be deleted."""
         rows: list[SnapshotRow] = []
         files: list[int] = []
         # a copied row would look newer than the unreadable file
@@ -147,7 +147,7 @@ class SnapshotFiles:
         return rows, files
 
     def has_other(self, row: SnapshotRow) -> bool:
-        """Return whether another file has a row for the same group."""
+        """Return whether another snapshot file also has metadata for `row`'s Raft group."""
         return any(row.group in rows for number, rows in self.files.items() if number != row.number)
 
     def write(self, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]]) -> list[SnapshotRow]:
@@ -170,7 +170,6 @@ class SnapshotFiles:
         return written
 
     def register(self, number: int, rows: list[SnapshotRow]) -> None:
-        """Register a new, durable snapshot file."""
         self._add_rows(number, rows, sum(row.size_bytes for row in rows))
 
     def unregister(self, numbers: Sequence[int]) -> None:
@@ -269,7 +268,7 @@ def _encode_damage(damage: Damage) -> bytes:
 
 
 def decode_rows(directory: memoryview, count: int, number: int) -> list[SnapshotRow]:
-    """Decode the rows of a verified directory."""
+    """Decode each Raft group's metadata from a snapshot file's table of contents."""
     rows: list[SnapshotRow] = []
     at = 0
     for _ in range(count):

@@ -43,7 +43,7 @@ _logger = structlog.get_logger("plait.storage")
 
 LOCK = "lock"
 RECOVERY_FLUSH_DELAY_MS = 2_000
-"""Delay before flushing a large recovered WAL, so that groups can attach and provide checkpoints."""
+"""Delay before flushing a large WAL after a restart, so that Raft groups can start and provide snapshots."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,7 +331,7 @@ class Store:
             self._stopped.set()
 
     async def close(self) -> None:
-        """Write pending appends, seal the WAL, wait for `run` to return and unlock the directory."""
+        """Write pending appends, close the WAL, wait for `run` to return and unlock the directory."""
         self._closed = True
         await self._wal.close()
         if self._running:

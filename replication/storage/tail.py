@@ -136,7 +136,7 @@ class Tail:
         return result
 
     def first_index_after(self, through: int) -> int | None:
-        """Return the first index that is unassigned or in a WAL file after `through`, or None."""
+        """Return the first log index not written to a WAL file numbered up to `through`, or None."""
         for chunk in self.chunks:
             if chunk.number == UNASSIGNED or chunk.number > through:
                 return chunk.first_index

@@ -149,7 +149,7 @@ class Wal:
         self.allocated_bytes = 0
         """Initial size of the current file."""
         self.synced_seq = 0
-        """The last block with records that this process has synced."""
+        """Sequence number of the last non-empty block that this process has synced."""
         self.bytes_written = 0
         self.blocks_written = 0
         self.sync_ns = 0
@@ -196,7 +196,7 @@ class Wal:
         self._wake.set()
 
     async def close(self) -> None:
-        """Write pending appends and a final seal, then wait for `run` to finish."""
+        """Write pending appends, mark them as synced on disk, then wait for `run` to finish."""
         self._closing = True
         self._wake.set()
         if self._started:
@@ -247,7 +247,7 @@ class Wal:
     # ---- the writer
 
     async def _wait_for_work(self) -> bool:
-        """Wait for work, writing a seal when idle. Return False once the WAL is closing and fully written."""
+        """Wait for an append or a file rotation. Return False once the WAL is closing and fully written."""
         while self.failed is None and not self._pending and not self._rotation_due():
             if self._closing:
                 if self._sealed:
@@ -309,7 +309,7 @@ class Wal:
                 item.done(self.failed)  # a concurrent disk failure fails these appends too
 
     def _assign_file(self, batch: list[Append]) -> tuple[int, ...]:
-        """Assign the batch's entries to the current file and return the block's group ids for later echoes."""
+        """Tell each log in the batch which WAL file its entries go to, and return the logs' group ids."""
         number = self._header.number
         groups: dict[int, None] = {}
         for item in batch:
@@ -354,7 +354,7 @@ class Wal:
             _logger.warning("slow sync", ms=took_ns // 1_000_000, bytes=size_bytes, slow_syncs=self.slow_syncs)
 
     async def _write_seal(self) -> None:
-        """Write a seal, even in a full file, so corruption in the last block is not taken for a torn write."""
+        """Append an empty block, so that recovery does not take corruption before it for a torn write."""
         try:
             await self._write_block([], [], [], (), FLAG_SEAL)
         except OSError as error:
@@ -442,7 +442,7 @@ class Wal:
         return file, file.size()
 
     def _create(self, name: str, min_bytes: int) -> tuple[File, str]:
-        """Preallocate a WAL file. If the disk is full, delete the ballast, then try smaller sizes."""
+        """Preallocate a WAL file. If the disk is full, delete the reserve file, then try smaller sizes."""
         usual_bytes = max(self._settings.wal_file_bytes, min_bytes)
         small_bytes = min(max(SMALL_FILE_BYTES, min_bytes), usual_bytes)
         for size_bytes in (usual_bytes, usual_bytes, small_bytes):

@@ -34,12 +34,12 @@ BLOCK_MAGIC = b"PBLK"
 FLAG_SEAL = 1
 """Marks an empty block whose only purpose is to record that all earlier blocks are synced."""
 ECHO_BLOCKS = 2
-"""Number of previous blocks whose group ids each block repeats."""
+"""Each block lists the Raft groups of this many earlier blocks, so recovery knows whom a lost block affects."""
 ECHO_GROUPS_MAX = 4096
-"""Maximum group ids in an echo. If the previous block has more, the count is ECHO_UNKNOWN."""
+"""Maximum number of group ids that a block repeats from earlier blocks. More are recorded as unknown."""
 ECHO_UNKNOWN = 0xFFFF_FFFF
 ECHO_DELETED = 1 << 63
-"""Bit set on an echoed group id if the block deleted that group."""
+"""Bit set on a group id repeated from an earlier block if that block deleted the group."""
 _ECHO_NEXT_BLOCK = (1 << 64) - 1
 
 ENTRY = 1
@@ -100,13 +100,13 @@ class BlockHeader:
     position: int
     records: int
     echo: int
-    """Groups in the echo, or ECHO_UNKNOWN."""
+    """Length of the list of group ids repeated from earlier blocks, or ECHO_UNKNOWN."""
     payload_bytes: int
     table_crc: int
 
     @property
     def table_bytes(self) -> int:
-        """Combined size of the record table and the echo."""
+        """Size of the block's record headers plus the group ids repeated from earlier blocks."""
         return self.records * RECORD_BYTES + (0 if self.echo == ECHO_UNKNOWN else self.echo * ECHO_GROUP_BYTES)
 
     @property
@@ -284,7 +284,7 @@ def decode_block_header(data: Buffer, position: int, seed: int) -> BlockHeader |
 
 
 def table_of(data: memoryview, header: BlockHeader, seed: int) -> memoryview | None:
-    """Return a block's record table and echo, or None if their checksum fails."""
+    """Return a block's record headers and list of earlier blocks' groups, or None if their checksum fails."""
     start = header.position + BLOCK_HEADER_BYTES
     table = data[start : start + header.table_bytes]
     if len(table) != header.table_bytes or crc32c(table, seed) != header.table_crc:
@@ -293,7 +293,7 @@ def table_of(data: memoryview, header: BlockHeader, seed: int) -> memoryview | N
 
 
 def decode_echo(table: memoryview, header: BlockHeader) -> Echo:
-    """Decode the group ids of previous blocks from a verified table."""
+    """Return the ids of the Raft groups that wrote to the preceding blocks, as listed in this block."""
     blocks: list[tuple[int, ...]] = []
     groups: list[int] = []
     if header.echo != ECHO_UNKNOWN:
@@ -311,12 +311,12 @@ Row = tuple[int, int, int, int, int, int, int, int, int, int, int]
 
 
 def decode_rows(table: memoryview, count: int) -> list[Row]:
-    """Decode the records of a verified table."""
+    """Decode a block's first `count` record headers without verifying their checksums."""
     return list(_RECORD_WITH_CRC.iter_unpack(table[: count * RECORD_BYTES]))
 
 
 def salvage_rows(data: memoryview, header: BlockHeader) -> list[Row | None]:
-    """Decode the records of a damaged table, with None for each corrupt record."""
+    """Decode the record headers of a damaged block one by one, with None for each corrupt one."""
     found: list[Row | None] = []
     start = header.position + BLOCK_HEADER_BYTES
     for at in range(start, start + header.records * RECORD_BYTES, RECORD_BYTES):

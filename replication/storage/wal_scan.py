@@ -54,7 +54,7 @@ class Block:
     items: list[tuple[int, list[Entry]] | ControlRecord | BadPayload]
     """(group, entries) pairs, control records and corrupt entries, in write order."""
     echo: Echo
-    """Group ids of the previous blocks."""
+    """Ids of the Raft groups that wrote to the preceding blocks, repeated here in case those are lost."""
     lost_records: int = 0
     """Number of corrupt records, whose groups are unknown."""
 
@@ -71,7 +71,7 @@ class Block:
         return tuple(dict.fromkeys(item[0] if isinstance(item, tuple) else item.group for item in self.items))
 
     def echo_groups(self) -> tuple[int, ...] | None:
-        """Return this block's group ids in echo form, or None if some are unknown."""
+        """Return this block's group ids with deleted groups flagged, or None if some are unknown."""
         if self.lost_records:
             return None
         removed = {item.group for item in self.items if isinstance(item, ControlRecord) and item.type == DELETE}
