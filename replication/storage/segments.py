@@ -142,7 +142,7 @@ class SegmentWriter:
         self._points.append(SparseIndex())
 
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
-        """Append entries in index order. `dead_records` is how many of their messages are no longer needed."""
+        """Append entries in order. `dead_records` counts their unneeded messages, never all those of one entry."""
         part, points, seed = self._parts[-1], self._points[-1], self._seed
         for entry in entries:
             if not points or self._position - points.positions[-1] >= self._index_bytes:
