@@ -20,7 +20,7 @@ class DiskPressure:
     def __init__(self) -> None:
         self.level: Storage = "none"
         self._recovery: tuple[int, Storage] | None = None
-        """When the recovery began, and the worst level seen since."""
+        """When free space first improved on `level`, and the worst pressure seen since then."""
 
     def update(self, now_ns: int, storage: Storage) -> bool:
         """Record the current disk state and return whether the level changed."""

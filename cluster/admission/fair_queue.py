@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 
 QUANTUM_BYTES = 65_536
-"""Credit a producer receives per round."""
+"""Bytes of credit each waiting producer earns per round-robin pass. Publishes spend the credit."""
 WAITING_PUBLISHES_PER_PRODUCER_MAX = 32
 """Maximum waiting publishes per producer and partition."""
 WAITING_PUBLISHES_MAX = 1_024
@@ -28,7 +28,7 @@ class Waiter:
     records: int
     size_bytes: int
     cost_bytes: int
-    """Credit the publish consumes: at least 1, and at most the partition's in-flight limit."""
+    """Bytes charged to the producer's fair share: the publish size, capped at the partition's in-flight limit."""
     deadline_ns: int
     via_node: int = 0
     """The node that forwarded the publish, or 0 for a local client."""
@@ -112,7 +112,7 @@ class FairQueue:
             self._grant()
 
     def _grant(self) -> None:
-        """Credit every producer with as many quanta as it takes to serve one publish, skipping empty rounds."""
+        """Give all producers equal credit, in multiples of QUANTUM_BYTES, until one can afford a publish."""
         rounds = min(
             -(-(queue.waiters[0].cost_bytes - queue.deficit_bytes) // QUANTUM_BYTES) for queue in self._round_robin
         )
@@ -120,7 +120,7 @@ class FairQueue:
             queue.deficit_bytes += rounds * QUANTUM_BYTES
 
     def take(self, waiter: Waiter) -> None:
-        """Dequeue the waiter returned by `next` and charge its producer."""
+        """Dequeue the publish returned by `next` and deduct its cost from its producer's credit."""
         queue = self._queues[waiter.producer]
         queue.deficit_bytes -= waiter.cost_bytes
         assert queue.deficit_bytes >= 0, "producer exceeded its credit"
@@ -137,11 +137,11 @@ class FairQueue:
         return waiter
 
     def tickets_of(self, owner: str) -> list[int]:
-        """Return the tickets of an owner's publishes, oldest first."""
+        """Return the ids of the waiting publishes from the client `owner`, oldest first."""
         return [ticket for ticket, waiter in self._tickets.items() if waiter.owner == owner]
 
     def all(self) -> list[int]:
-        """Return all tickets, oldest first."""
+        """Return the ids of all waiting publishes, oldest first."""
         return list(self._tickets)
 
     def next_deadline_ns(self) -> int | None:

@@ -7,10 +7,10 @@ from cluster.admission.outcomes import Permit, Reason
 
 
 class InFlight:
-    """Outstanding permits and their totals.
+    """Tracks a partition's uncommitted publishes and their total size. Each publish holds one Permit.
 
-    No permit takes `charged_bytes` above `limits.in_flight_bytes`: a publish larger than the limit is charged the
-    limit and admitted alone.
+    A publish larger than `limits.in_flight_bytes` is admitted only when nothing else is in flight, and counts as
+    exactly that many bytes.
     """
 
     __slots__ = (
@@ -35,7 +35,7 @@ class InFlight:
         self.pending_bytes = 0
 
     def set_limits(self, limits: PartitionLimits) -> None:
-        """Change the limits. Existing permits stay valid even if they exceed the new limits."""
+        """Change the limits. Publishes already in flight continue even if they exceed the new limits."""
         self._limits = limits
 
     def __len__(self) -> int:
@@ -53,7 +53,7 @@ class InFlight:
         return None
 
     def admit(self, records: int, size_bytes: int, evict_records: int, evict_bytes: int) -> Permit:
-        """Issue a permit. The caller must have checked `blocks`."""
+        """Reserve in-flight capacity for a publish. Call only after `blocks` has returned None."""
         charged_bytes = min(size_bytes, self._limits.in_flight_bytes)
         node_bytes = min(size_bytes, self._node.in_flight_bytes_max)
         permit = Permit(
@@ -81,5 +81,4 @@ class InFlight:
         assert self._node.in_flight_bytes >= 0, "node in-flight bytes are negative"
 
     def all(self) -> list[Permit]:
-        """Return all outstanding permits, oldest first."""
         return list(self._permits.values())

@@ -15,7 +15,7 @@ IN_FLIGHT_PUBLISHES = 1_024
 NODE_IN_FLIGHT_BYTES = 64 * 1_048_576
 """Limit on uncommitted publish bytes per node."""
 MEMORY_TIGHT_PERCENT = 80
-"""In-flight limits shrink above this percentage of the memory watermark. At 100 nothing is admitted."""
+"""In-flight limits shrink once a node uses more than this percentage of its memory limit."""
 MEMORY_CAP_DIVISOR = 8
 """Memory pressure divides an in-flight limit by at most this factor."""
 
@@ -50,7 +50,7 @@ class NodePressure:
         self.transferring: dict[int, None] = {}
         """Raft groups whose leadership is moving from this node to one with more disk space."""
         self.in_flight_bytes = 0
-        """Total over all partitions' permits, between 0 and `in_flight_bytes_max`."""
+        """Uncommitted publish bytes across all partitions of this node."""
         self.in_flight_bytes_max = in_flight_bytes_max
         self.wait_budget = WaitBudget(waiting_bytes_max)
         self.refused: dict[str, int] = {}

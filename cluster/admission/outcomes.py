@@ -57,7 +57,7 @@ class Permit:
     charged_bytes: int
     """Bytes charged to the partition: the publish size, capped at the limit."""
     node_bytes: int
-    """Bytes charged to the node."""
+    """Bytes counted against the node-wide in-flight limit."""
     evict_records: int
     evict_bytes: int
     held: bool = True

@@ -75,11 +75,11 @@ class PartitionAdmission:
         self._in_flight = InFlight(limits, node)
         self._next_ticket = 1
         self._shed: list[tuple[str, WaitResult]] = []
-        """(owner, refusal) of publishes shed from the queue, returned by the next `tick` or `release`."""
+        """(client, refusal) for each publish pushed out of the full wait queue, until `tick` reports it."""
         self._reason: Reason = "in_flight"
         """Why the head of the queue is blocked."""
         self._retry_ns: int | None = None
-        """When to recheck the queue even if no permit is released."""
+        """When to check again whether waiting publishes can be admitted. None means no timed check."""
 
     def set_limits(self, limits: PartitionLimits, now_ns: int) -> None:
         """Change the limits. Waiting publishes are reconsidered on the next `tick`."""
@@ -181,7 +181,7 @@ class PartitionAdmission:
         return None
 
     def _shed_for(self, now_ns: int, waiter: Waiter) -> bool:
-        """Shed the newest publishes of heavier producers until `waiter` fits, and return whether it does."""
+        """Make room for `waiter` by refusing publishes of producers with more bytes queued. Return success."""
         while self._waiters.full_for(waiter.size_bytes):
             own_bytes = self._waiters.waiting_bytes_of(waiter.producer) + waiter.size_bytes
             newest = self._waiters.heaviest(own_bytes)
@@ -206,7 +206,7 @@ class PartitionAdmission:
         return self.tick(now_ns, backlog) if self._shed or len(self._waiters) else []
 
     def release_permit(self, now_ns: int, permit: Permit) -> None:
-        """Release a permit if it is still held. The queue is served on the next `tick`."""
+        """Free a finished publish's in-flight capacity. The next `tick` offers it to waiting publishes."""
         if permit.held:
             self._in_flight.release(permit)
             self._drain.drained(permit.charged_bytes, now_ns, busy=len(self._in_flight) > 0)
@@ -222,7 +222,7 @@ class PartitionAdmission:
         return len(self._shed) < shed
 
     def cancel_owner(self, owner: str) -> int:
-        """Cancel and count an owner's queued publishes. Admitted ones may commit, so they keep their permits."""
+        """Cancel the waiting publishes of the client `owner`, and return how many there were."""
         tickets = [
             *self._waiters.tickets_of(owner),
             *(a.ticket for shed_owner, a in self._shed if shed_owner == owner),
@@ -230,7 +230,7 @@ class PartitionAdmission:
         return sum(self.cancel(ticket) for ticket in tickets)
 
     def close(self) -> list[int]:
-        """Release all permits on loss of leadership, and return the unresolved tickets."""
+        """Free all in-flight capacity when leadership is lost, and return the ids of the waiting publishes."""
         tickets = [*(result.ticket for _, result in self._shed), *self._waiters.all()]
         self._shed.clear()
         for ticket in self._waiters.all():

@@ -6,11 +6,11 @@ NS_PER_S = 1_000_000_000
 NS_PER_MS = 1_000_000
 
 BURST_MS = 1_000
-"""A token bucket's capacity, as time at its rate."""
+"""A full token bucket holds the tokens that accumulate in this time."""
 DRAIN_DECAY_NS = NS_PER_S
-"""Busy time after which a drain meter halves the weight of its history."""
+"""DrainMeter halves its totals once they cover this much time, so that recent commits weigh more."""
 DRAIN_WARMUP_NS = 10 * NS_PER_MS
-"""Busy time a drain meter must observe before it gives estimates."""
+"""How long publishes must have been in flight before DrainMeter estimates commit times."""
 
 
 class TokenBucket:
@@ -31,12 +31,11 @@ class TokenBucket:
         self._filled_ns = now_ns
 
     def wait_ns(self, now_ns: int) -> int:
-        """Return the time until the level is positive."""
+        """Return the time until the token balance is positive, which lets the next publish pass."""
         self._fill(now_ns)
         return 0 if self._level > 0 else -self._level // self.rate_per_s + 1
 
     def available(self, now_ns: int) -> int:
-        """Return the number of whole tokens in the bucket."""
         self._fill(now_ns)
         return max(0, self._level // NS_PER_S)
 
@@ -50,7 +49,7 @@ class TokenBucket:
         return tokens * NS_PER_S // self.rate_per_s
 
     def take(self, tokens: int, now_ns: int) -> int:
-        """Take tokens and return the nanoseconds needed to repay any resulting debt."""
+        """Take tokens, overdrawing if needed, and return the nanoseconds until the balance is not negative."""
         self._fill(now_ns)
         self._level -= tokens * NS_PER_S
         return 0 if self._level >= 0 else -(self._level // self.rate_per_s)
@@ -74,7 +73,7 @@ class DrainMeter:
         self._updated_ns = 0
 
     def admitted(self, now_ns: int) -> None:
-        """Start a busy period unless one is running."""
+        """Start timing when a publish goes in flight, unless others already are."""
         if not self._busy:
             self._busy = True
             self._updated_ns = now_ns

@@ -17,15 +17,15 @@ K = TypeVar("K")
 NODE_WAITING_BYTES = 64 * 1_048_576
 """Maximum waiting bytes across all partitions of a node."""
 PEER_WAITING_PUBLISHES_MAX = 2_048
-"""Maximum waiting publishes forwarded by one peer: half of a link's capacity."""
+"""Maximum waiting publishes forwarded by one peer: half of the requests its connection allows at once."""
 PEER_WAITING_BYTES_MAX = 32 * 1_048_576
 """Maximum waiting bytes forwarded by one peer."""
 LONG_WAITS_DIVISOR = 2
-"""Node and link budgets are divided by this factor for indefinite waits."""
+"""Divides the node and peer limits for publishes that may wait long, such as on a full backlog."""
 CLIENT_PUBLISHES_MAX = 256
-"""Maximum publishes per client for indefinite waits: a quarter of a connection's capacity."""
+"""A client with this many waiting publishes cannot queue one that may wait long, such as on a full backlog."""
 CLIENT_BYTES_MAX = 2 * 1_048_576
-"""Maximum bytes per client for indefinite waits."""
+"""Limit on a client's waiting bytes, applied to publishes that may wait long, such as on a full backlog."""
 
 
 class Usage:
@@ -39,7 +39,7 @@ class Usage:
 
 
 class WaitBudget:
-    """One node's budgets for waiting publishes. A publish larger than a budget may wait alone."""
+    """Limits the publishes that wait for admission on a node: in total, per client and per forwarding peer."""
 
     __slots__ = ("bytes_max", "clients", "nodes", "size_bytes")
 
@@ -48,12 +48,12 @@ class WaitBudget:
         self.size_bytes = 0
         """Waiting bytes across all partitions."""
         self.nodes: dict[int, Usage] = {}
-        """Usage by forwarding node. Each publish occupies an RPC slot on that node's link."""
+        """Count and size of waiting publishes, by the id of the node that forwarded them."""
         self.clients: dict[str, Usage] = {}
-        """Usage by client. Each publish occupies a request slot on the client's connection."""
+        """Count and size of waiting publishes, by client."""
 
     def refusal_reason(self, waiter: Waiter, *, long: bool) -> Reason | None:
-        """Return why a publish may not wait, or None if it may. `long` marks an indefinite wait."""
+        """Return the limit that keeps a publish from queueing, or None. `long` waits get stricter limits."""
         size_bytes = waiter.size_bytes
         divisor = LONG_WAITS_DIVISOR if long else 1
         if self.size_bytes and self.size_bytes + size_bytes > self.bytes_max // divisor:

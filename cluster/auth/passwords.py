@@ -23,7 +23,6 @@ SALT_BYTES = 16
 PASSWORD_BYTES_MAX = 1_024
 """Maximum password length in UTF-8."""
 HASH_CHARACTERS_MAX = 256
-"""Maximum length of a stored hash."""
 MECHANISM = "SCRAM-SHA-256"
 
 _BASE64 = "([A-Za-z0-9+/=]+)"

@@ -24,7 +24,6 @@ PATTERN_CHARACTERS_MAX = 1_000
 TAGS_MAX = 16
 """Maximum tags per user."""
 TAG_CHARACTERS_MAX = 64
-"""Maximum length of a tag."""
 
 _TAG = re.compile(r"[A-Za-z0-9._:-]+", re.ASCII)
 

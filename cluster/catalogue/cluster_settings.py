@@ -19,7 +19,6 @@ from plait.wire.errors import SettingInvalid
 DEAD_AFTER_S_DEFAULT = 300
 """Default time without contact before a node is declared dead."""
 DEAD_AFTER_S_MAX = 7 * 86_400
-"""Maximum `dead_after_s`."""
 MOVES_DEFAULT = 32
 """Default limit on concurrent reassignments."""
 MOVES_MAX = 1_024
@@ -27,11 +26,9 @@ MOVES_MAX = 1_024
 MOVE_BYTES_PER_S_DEFAULT = 64 * 1_048_576
 """Default rate at which each node sends data to new replicas."""
 MOVE_BYTES_PER_S_MIN = 65_536
-"""Minimum `move_bytes_per_s`."""
 MEMORY_PERCENT_DEFAULT = 60
 """Default percentage of machine memory at which a node refuses publishes."""
 MEMORY_PERCENT_MIN = 5
-"""Minimum `memory_percent`."""
 FREE_DISK_BYTES_DEFAULT = 256 * 1_048_576
 """Default free disk space below which a node refuses publishes."""
 IN_FLIGHT_BYTES_MIN = 65_536

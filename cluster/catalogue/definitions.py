@@ -29,7 +29,7 @@ from cluster.model.names import unqualified
 from plait.wire.errors import InUse, NotFound
 
 EMPTY_DEFINITIONS: tuple[list[Any], ...] = ([], [[], []], [[], []])
-"""The snapshot of empty Definitions."""
+"""What `Definitions.to_snapshot` returns before anything is defined. Used to restore older snapshots."""
 
 
 class Definitions:

@@ -47,9 +47,9 @@ from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
 SNAPSHOT_FORMAT = 3
-"""Snapshot format that adds the feature level, cluster settings and definitions."""
+"""Snapshot format that adds the feature level, cluster settings, virtual hosts, exchanges and users."""
 SECTIONS_SNAPSHOT_FORMAT = 4
-"""Snapshot format that appends a map of named sections. Used while shared subscriptions exist (level 5)."""
+"""Snapshot format that adds shared subscriptions. Written only while at least one exists."""
 FIRST_SNAPSHOT_FORMAT = 2
 """Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
@@ -57,13 +57,12 @@ METADATA_GROUP = 0
 COORDINATOR_TOPIC = "plait.subscriptions"
 """The internal topic that stores committed offsets, consumer groups and transactions."""
 COORDINATORS = 8
-"""Coordinator partitions in a new cluster. A subscription's name determines its coordinator."""
+"""Partition count of COORDINATOR_TOPIC in a new cluster."""
 COORDINATORS_MAX = 64
 """Maximum coordinator partitions per cluster."""
 PRODUCER_BLOCK_IDS = 1_000
 """Producer ids given to a node at a time."""
 CLUSTER_ID_CHARACTERS_MAX = 64
-"""Maximum length of a cluster id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +149,7 @@ class Catalogue:
 
     @property
     def features(self) -> int:
-        """The feature level that the catalogue and partitions may write.
+        """The highest feature level (version of the log formats) that the cluster may write.
 
         All nodes support this level. From ACTIVATION_FEATURE on, older nodes are also barred from joining.
         """
@@ -305,7 +304,7 @@ class Catalogue:
             self.features_used = command.features
 
     def _add_metadata_learner(self, node: Node) -> None:
-        """Add a node to the metadata group as a learner. The controller chooses the voters."""
+        """Add a node to the metadata Raft group as a non-voting member. The controller may promote it later."""
         assignment = self._assignments.get(METADATA_GROUP)
         assert assignment is not None, "the metadata group is assigned at bootstrap"
         if assignment.replica_on(node.node_id) is None:
@@ -398,7 +397,7 @@ class Catalogue:
         return groups
 
     def _candidates(self, avoid: Sequence[int]) -> list[NodeLoad]:
-        """Return the candidate nodes for new replicas."""
+        """Return the load of each node that can take replicas. Unstarted nodes and `avoid` are marked down."""
         active = [node for node in self.nodes() if node.state == "active"] or self.nodes()
         loads = self._assignments.node_loads(active)
         for node, load in zip(active, loads, strict=True):

@@ -158,7 +158,7 @@ class Topics:
         return self._store(topic)
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
-        """Replace a topic's settings and append partitions for `groups`."""
+        """Replace a topic's settings, and add one partition for each Raft group id in `groups`."""
         return self._store(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
 
     def remove(self, topic: Topic) -> None:
@@ -188,7 +188,7 @@ class Topics:
         return self._next_topic_id, self._next_group
 
     def encoded(self) -> list[bytes]:
-        """Return one snapshot row per topic."""
+        """Return each topic encoded as CBOR, for the catalogue snapshot."""
         return list(self._encoded.values())
 
     def restore(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:

@@ -64,7 +64,7 @@ class _Assignor:
     def _retain(
         self, targets: Mapping[TopicPartition, str], owners: Mapping[TopicPartition, str]
     ) -> list[TopicPartition]:
-        """Assign partitions to their previous target or owner, and return the unassigned ones."""
+        """Keep each partition with its previously planned or current member, and return those left unassigned."""
         free: list[TopicPartition] = []
         for topic in self._members_of if self._held else ():
             for partition in range(self._partitions[topic]):
@@ -101,9 +101,9 @@ class _Assignor:
     # Identical subscriptions
 
     def _revoke_excess(self, owners: Mapping[TopicPartition, str]) -> list[TopicPartition]:
-        """Revoke and return the partitions above each member's quota, preferring those it does not own yet.
+        """Unassign and return the partitions above each member's even share, first those not handed to it yet.
 
-        The most loaded members get the larger quotas, which minimizes moves.
+        If the partitions do not divide evenly, the most loaded members keep one extra, which minimizes moves.
         """
         total = sum(self._partitions[topic] for topic in self._members_of)
         min_quota, extra = divmod(total, len(self._held))
@@ -126,7 +126,7 @@ class _Assignor:
     def _return_to_owners(
         self, free: list[TopicPartition], owners: Mapping[TopicPartition, str]
     ) -> list[TopicPartition]:
-        """Assign free partitions to their current owners if those are below quota, and return the rest."""
+        """Give unassigned partitions back to current owners that have less than an even share. Return the rest."""
         min_quota = sum(self._partitions[topic] for topic in self._members_of) // len(self._held)
         rest: list[TopicPartition] = []
         for topic_partition in free:

@@ -41,12 +41,10 @@ GROUP_PARTITIONS_MAX = 10_000
 COORDINATED_PARTITIONS_MAX = 500_000
 """Maximum partitions across a coordinator's groups, checked when a member joins."""
 SESSION_MS_MIN = 100
-"""Minimum session timeout."""
 SESSION_MS_MAX = 1_800_000
-"""Maximum session timeout."""
 
 SNAPSHOT_FORMAT = 1
-"""First element of a snapshot."""
+"""Format version, stored as the first element of a snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +57,6 @@ class MemberAssignment:
 
 @dataclass(slots=True)
 class Member:
-    """One reader of a group."""
-
     client: str
     topics: tuple[int, ...]
     session_ms: int
@@ -72,13 +68,13 @@ class Member:
 
 @dataclass(slots=True)
 class Group:
-    """The members of one subscription."""
+    """A consumer group: its members and which member owns each partition."""
 
     members: dict[str, Member] = field(default_factory=dict)
     partitions: dict[int, int] = field(default_factory=dict)
     """Partition count of each subscribed topic."""
     targets: dict[TopicPartition, str] = field(default_factory=dict)
-    """The target owner of each partition, always a current member."""
+    """The member that should own each partition once the rebalance completes."""
     owners: dict[TopicPartition, str] = field(default_factory=dict)
     """The current owner of each partition: the inverse of `Member.held`."""
 
@@ -139,7 +135,7 @@ class GroupMembership:
         return affected
 
     def acknowledge(self, command: AcknowledgeAssignment) -> ChangedMembers:
-        """Transfer a member's revoked partitions to their targets. Stale generations are ignored."""
+        """Hand the partitions a member has released to their new owners. Stale generations are ignored."""
         group = self._groups.get(command.group)
         member = group.members.get(command.member) if group is not None else None
         if group is None or member is None or member.generation != command.generation:
@@ -279,7 +275,7 @@ class GroupMembership:
     def _rebalance(
         self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()
     ) -> ChangedMembers:
-        """Recompute the targets and grant unowned partitions. Members in `also` always get a new generation."""
+        """Recompute the assignment and hand out unowned partitions. Members in `also` get a new generation."""
         subscribed = sorted({topic for member in group.members.values() for topic in member.topics})
         self._partitions -= sum(group.partitions.values())
         known = group.partitions | sizes
@@ -302,7 +298,7 @@ class GroupMembership:
     def _grant(
         self, name: str, group: Group, changed: set[str], candidates: Iterable[TopicPartition]
     ) -> ChangedMembers:
-        """Grant unowned partitions to their targets, and advance the generation of each affected member."""
+        """Give unowned partitions to their planned owners, and advance the generation of each affected member."""
         free = [
             topic_partition
             for topic_partition in candidates

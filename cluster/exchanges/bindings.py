@@ -37,7 +37,7 @@ class Binding:
 
     @property
     def destination_key(self) -> tuple[str, ...]:
-        """The destination's index key. Queue names are cluster-wide, and exchange names are per virtual host."""
+        """The key for finding bindings by destination: (queue name,) or (virtual host, exchange name)."""
         return (self.destination,) if self.to == "queue" else (self.host, self.destination)
 
 
@@ -104,7 +104,7 @@ class Bindings:
             self.remove(each)
 
     def encoded(self) -> list[bytes]:
-        """Return one snapshot row per binding."""
+        """Return each binding encoded as CBOR, for the catalogue snapshot."""
         return list(self._by_key)
 
     def restore(self, encoded: Sequence[bytes]) -> None:

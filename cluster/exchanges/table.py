@@ -199,7 +199,7 @@ class Exchanges:
                 waiting += self._remove_exchange(source)
 
     def to_snapshot(self) -> list[list[bytes]]:
-        """Return the canonical snapshot rows of exchanges and bindings."""
+        """Return [exchanges, bindings], with each item encoded as CBOR."""
         return [list(self._encoded.values()), self.bindings.encoded()]
 
     def restore(self, exchanges: Sequence[bytes], bindings: Sequence[bytes]) -> None:

@@ -34,14 +34,14 @@ class Bootstrap:
     cluster_id: str
     log_time_ms: int
     initial_nodes: Mapping[int, int] = field(default_factory=lambda: {1: 0}, hash=False)
-    """The disk id of each bootstrap node, by node id."""
+    """The id of each founding node's data directory, by node id."""
     coordinators: int = 1
-    """Number of coordinator partitions. Cannot change, because subscriptions map to them by name."""
+    """Partition count of the internal topic for offsets and consumer groups. Fixed for the cluster's lifetime."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddNode:
-    """Allocate an id to a joining node. The same disk always gets the same id."""
+    """Allocate an id to a joining node. A retry with the same `disk` (data directory id) gets the same id."""
 
     disk: int
     name: str
@@ -55,16 +55,16 @@ class AddNode:
 
 @dataclass(frozen=True, slots=True)
 class RegisterNode:
-    """Record that a node has started a new incarnation.
+    """Record that a node has started or restarted, with its current addresses.
 
-    Safe to retry or delay: the current incarnation changes nothing, and an older one is rejected.
+    Safe to retry or delay: repeating the current `start` changes nothing, and an older one is rejected.
     """
 
     node_id: int
     name: str
     log_time_ms: int
     start: int = 0
-    """The incarnation from the node's durable start counter, or 0 to increment the previous one."""
+    """How many times the node has started, or 0 to add one to the count in the catalogue."""
     native: str = ""
     """The node's client address as host:port, or empty if not advertised."""
     peer: str = ""
@@ -86,7 +86,7 @@ class ChangeNode:
 
 @dataclass(frozen=True, slots=True)
 class SetLiveness:
-    """Mark a node's incarnation as dead after a timeout, or as alive again."""
+    """Mark a node as dead or alive again. Ignored if `incarnation` is not the node's current start count."""
 
     node_id: int
     incarnation: int
@@ -104,7 +104,7 @@ class RemoveNode:
 
 @dataclass(frozen=True, slots=True)
 class CreateTopic:
-    """Create a topic or queue, with one new group per partition."""
+    """Create a topic or queue, with one new Raft group per partition."""
 
     kind: str
     name: str
@@ -150,7 +150,7 @@ class ChangeTopic:
 
 @dataclass(frozen=True, slots=True)
 class Reassign:
-    """Set the target nodes of a Raft group, in order of leader preference."""
+    """Choose the nodes that should host a Raft group's replicas, with the preferred leader first."""
 
     group: int
     epoch: int

@@ -25,13 +25,13 @@ GROUPS_FEATURE = 2
 DEFINITIONS_FEATURE = 3
 """The first level with virtual hosts, exchanges, users and cluster settings."""
 ATTRIBUTES_FEATURE = 4
-"""The first level with record attributes and subscription delivery rules."""
+"""The first feature level with message delay, TTL, priority, message groups and deduplication."""
 EXTENDED_OPERATIONS_FEATURE = 5
 """The first level with queue administration, shared subscriptions, transactions and compaction."""
 ACCOUNTING_FEATURE = 6
-"""The first level with uncounted requeues and discard counters."""
+"""The first feature level that counts discarded messages and can requeue without raising the delivery count."""
 ACTIVATION_FEATURE = 5
-"""The first level that is activated explicitly. Earlier levels are recorded only when the catalogue uses them."""
+"""From this feature level on, the cluster must commit ActivateFeatures before it uses a level."""
 
 
 _DESCRIPTIONS = {

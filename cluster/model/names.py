@@ -13,9 +13,7 @@ from plait.wire.errors import NameInvalid
 NAME_CHARACTERS_MAX = 200
 """Maximum length of a topic, queue or subscription name, including its namespace."""
 NAMESPACE_CHARACTERS_MAX = 40
-"""Maximum length of a namespace."""
 NODE_NAME_CHARACTERS_MAX = 200
-"""Maximum length of a node name."""
 
 INTERNAL_PREFIX = "plait."
 """Name prefix of internal topics, which users cannot create or delete."""

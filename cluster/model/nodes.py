@@ -23,7 +23,6 @@ NODE_ID_MAX = 2**31 - 1
 ADDRESS_CHARACTERS_MAX = 280
 """Maximum length of an address: a 253-character host name, a port and brackets."""
 RACK_CHARACTERS_MAX = 64
-"""Maximum length of a rack name."""
 
 State = Literal["active", "draining", "leaving"]
 STATES: tuple[State, ...] = ("active", "draining", "leaving")
@@ -80,7 +79,6 @@ class Nodes:
     # Commands. Each validates before modifying the state.
 
     def bootstrap(self, initial_members: Mapping[int, int], log_time_ms: int) -> None:
-        """Add the cluster's initial nodes."""
         for node_id in initial_members:
             _check_id(node_id)
         for node_id, disk in sorted(initial_members.items()):
@@ -90,7 +88,7 @@ class Nodes:
         return next((node for node in self._nodes.values() if disk and node.disk == disk), None)
 
     def add(self, command: AddNode, log_time_ms: int) -> Node:
-        """Add a node with a new disk id and allocate its node id."""
+        """Add a joining node under the next unused node id."""
         _check(command.name, command.peer, command.native, command.rack)
         if command.disk < 1:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
@@ -111,7 +109,7 @@ class Nodes:
         )
 
     def check_registration(self, command: RegisterNode) -> Node | None:
-        """Validate a registration. Return the node if it already has this incarnation. Raises PlaitError."""
+        """Raise PlaitError for an invalid registration. Return the node if this is a retry, otherwise None."""
         _check_id(command.node_id)
         _check(command.name, command.peer, command.native, command.rack)
         if self.was_removed(command.node_id):
@@ -133,7 +131,7 @@ class Nodes:
         return None
 
     def register(self, command: RegisterNode, log_time_ms: int) -> Node:
-        """Record a node's new incarnation. Call `check_registration` first."""
+        """Record a node's start count and addresses after it starts. Call `check_registration` first."""
         existing = self._nodes.get(command.node_id) or Node(command.node_id, command.name, 0, log_time_ms)
         return self.put(
             replace(
@@ -150,7 +148,7 @@ class Nodes:
         )
 
     def with_liveness(self, command: SetLiveness) -> Node:
-        """Return the node with its liveness updated, without storing it. Raises NotFound."""
+        """Return a copy of the node's record with `dead` from `command`, unless the node has since restarted."""
         node = self.find(command.node_id)
         return replace(node, dead=command.dead) if node.incarnation == command.incarnation else node
 
@@ -161,7 +159,7 @@ class Nodes:
         return node
 
     def with_state(self, command: ChangeNode) -> Node:
-        """Return the node with its state updated, without storing it. Raises NotFound or BadRequest."""
+        """Return a copy of the node's record with the state from `command`. Raises NotFound or BadRequest."""
         node = self.find(command.node_id)
         for state in STATES:
             if state == command.state:
@@ -180,7 +178,7 @@ class Nodes:
         return node
 
     def to_snapshot(self) -> tuple[int, list[list[Any]], list[int]]:
-        """Return the node table as canonical plain values."""
+        """Return (next node id, the field values of each node, ids of removed nodes)."""
         nodes = [[getattr(node, each.name) for each in fields(Node)] for node in self.all()]
         return self._next, nodes, sorted(self._removed)
 

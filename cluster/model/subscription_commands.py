@@ -55,7 +55,7 @@ class ExpireSubscription:
 
     subscription_id: int
     registrations: int
-    """The subscription's registration count when it was found to be unused."""
+    """How many consumers had ever registered when the subscription was found unused. A change cancels expiry."""
     log_time_ms: int
 
 

@@ -35,7 +35,6 @@ PARTITIONS_MAX = 1_024
 REPLICAS_MAX = 7
 """Maximum replication factor. Must not exceed the placement package's `INITIAL_REPLICAS_MAX`."""
 RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
-"""Default retention time of a topic."""
 TOMBSTONE_MS_DEFAULT = 24 * 3_600_000
 """Default tombstone retention of a compacted topic, as in Kafka."""
 RECORD_BYTES_MAX = 64 * 1_048_576
@@ -47,11 +46,9 @@ LEASE_MS_MIN = 10
 LEASE_MS_MAX = 12 * 3_600_000
 """Maximum lease duration, equal to Amazon SQS's maximum visibility timeout."""
 DELIVERIES_MAX = 1_000_000
-"""Largest `max_deliveries`."""
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 """Default deduplication window, as in Amazon SQS."""
 DEDUP_WINDOW_MS_MAX = 24 * 3_600_000
-"""Longest `dedup_window_ms`."""
 DURATION_MS_MAX = 2**53
 """Longest `delay_ms` and `message_ttl_ms` (285,000 years)."""
 QUANTITY_MAX = 2**60
@@ -151,9 +148,9 @@ class TopicSettings:
     lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
     """Default lease duration for consumers of shared subscriptions."""
     max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
-    """Has no effect; see SUBSCRIPTION_ONLY."""
+    """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
     dead_letter: str | None = _setting(None, check_optional_queue)
-    """Has no effect; see SUBSCRIPTION_ONLY."""
+    """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
     max_publish_bytes_per_s: int | None = _setting(
         None, integer_check(1, QUANTITY_MAX, "bytes per second", optional=True)
     )
@@ -175,7 +172,8 @@ class QueueSettings:
     """The record size limit. None uses the broker's limit."""
     lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
     leases: Leases = _setting("durable", _one_of(LEASES), EXTENDED_OPERATIONS_FEATURE)  # noqa: RUF009 - returns a field()
-    """Durable leases are logged before delivery. Soft leases initially exist only on the leader."""
+    """Whether a delivery is replicated before it is sent ("durable") or at first only the leader knows ("soft").
+    """
     max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
     max_backlog_records: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "records", optional=True))
     """Backlog limit per partition."""
@@ -220,7 +218,7 @@ class QueueSettings:
     )
     """Delete the queue after it has been unused for this long."""
     exclusive: str | None = _setting(None, _connection, EXTENDED_OPERATIONS_FEATURE)
-    """The owning connection, whose end deletes the queue. Clients pass True to mean their own connection."""
+    """The id of the owning connection. The queue is deleted when it closes. Clients pass True for their own."""
 
 
 Settings = TopicSettings | QueueSettings
@@ -290,7 +288,7 @@ def settings_to_mapping(settings: Settings) -> dict[str, Any]:
 
 
 def settings_to_store(settings: Settings) -> dict[str, Any]:
-    """Return the settings to persist. Newer settings are omitted at their defaults, for older versions' sake."""
+    """Return the settings to persist, omitting newer ones left at their defaults so older nodes can read them."""
     return {
         each.name: value
         for each in fields(settings)

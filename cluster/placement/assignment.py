@@ -36,23 +36,23 @@ class Assignment:
     initial: tuple[Replica, ...]
     """The members that the group began with."""
     target: tuple[Replica, ...]
-    """The target replicas, in order of leader preference."""
+    """The replicas the group should have once any reassignment completes, in order of leader preference."""
     leaving: tuple[Replica, ...]
     """Replicas being removed. Their data stays until the reassignment completes."""
     next_replica: int
     epoch: int = 1
     """Starts at 1 and increases with each reassignment."""
     settled: bool = True
-    """Whether the group's membership is known to match the target."""
+    """False while a reassignment is in progress."""
 
     @property
     def voters(self) -> dict[int, int]:
-        """The node of each target voter, by replica id."""
+        """The node id of each voting replica in `target`, by replica id."""
         return {each.replica: each.node for each in self.target if each.votes}
 
     @property
     def learners(self) -> dict[int, int]:
-        """The node of each target learner, by replica id."""
+        """The node id of each non-voting replica in `target`, by replica id."""
         return {each.replica: each.node for each in self.target if not each.votes}
 
     @property
@@ -62,21 +62,21 @@ class Assignment:
 
     @property
     def placements(self) -> tuple[Placement, ...]:
-        """The target nodes and their roles."""
+        """The nodes that should host a replica, each with whether that replica votes."""
         return tuple(Placement(each.node, each.votes) for each in self.target)
 
     @property
     def nodes(self) -> list[int]:
-        """The target node ids."""
+        """The ids of the nodes that should host a replica."""
         return [each.node for each in self.target]
 
     def replica_on(self, node: int) -> Replica | None:
-        """Return the newest target or leaving replica on a node."""
+        """Return the group's replica on a node, falling back to one that is being removed, or None."""
         found = [each for each in (*self.leaving, *self.target) if each.node == node]
         return found[-1] if found else None
 
     def is_initial(self, replica: int) -> bool:
-        """Return whether a replica is an initial member. Only those may start as members with an empty log."""
+        """Return whether a replica was created with the group, rather than added by a reassignment."""
         return any(each.replica == replica for each in self.initial)
 
     def initial_replica_on(self, node: int) -> int:

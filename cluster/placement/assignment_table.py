@@ -37,11 +37,10 @@ class Assignments:
         return self._unsettled.keys()
 
     def replicas_on(self, node: int) -> int:
-        """Count a node's target and leaving replicas."""
+        """Count the replicas on a node, including those being removed."""
         return self._held.get(node, 0)
 
     def node_loads(self, nodes: Sequence[Node]) -> list[NodeLoad]:
-        """Return the rack and current load of each node."""
         replicas, preferred, held = self._replicas, self._preferred, self._held
         return [
             NodeLoad(node, rack, replicas.get(node, 0), preferred.get(node, 0), held.get(node, 0))
@@ -76,7 +75,7 @@ class Assignments:
             self._preferred[assignment.preferred] = self._preferred.get(assignment.preferred, 0) + delta
 
     def encoded(self) -> list[bytes]:
-        """Return one snapshot row per assignment."""
+        """Return each assignment encoded as CBOR, for the catalogue snapshot."""
         return list(self._encoded.values())
 
     def restore(self, encoded: Sequence[bytes]) -> None:

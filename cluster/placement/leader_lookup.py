@@ -68,7 +68,7 @@ class LeaderTable:
         return self._leaders.get(group)
 
     def record_hint(self, group: int, leader: Leader) -> bool:
-        """Record a leader hint. Return False if its term is not newer than the known term."""
+        """Cache a second-hand report of a group's leader. Return False if its term is not newer than ours."""
         if leader.term <= self._terms.get(group, -1):
             return False
         self._leaders[group] = leader
@@ -93,9 +93,9 @@ class LeaderTable:
 
 
 BACKOFF_MS_MIN = 10
-"""Initial backoff after a round finds no leader. Doubles each round."""
+"""First delay after all replicas were tried without finding the leader. Doubles each time."""
 BACKOFF_MS_MAX = 200
-"""Maximum backoff between rounds of a leader search."""
+"""Maximum delay before a leader search tries all replicas again."""
 SEARCH_MS = 5_000
 """How long to search for a leader before failing the client's request."""
 

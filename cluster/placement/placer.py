@@ -24,11 +24,11 @@ class NodeLoad:
     node: int
     rack: str
     replicas: int
-    """Number of target replicas on the node."""
+    """Number of replicas assigned to the node, excluding those being removed."""
     preferred: int
     """Number of groups that prefer the node as leader."""
     held: int = 0
-    """Number of target and leaving replicas on the node."""
+    """Number of replicas on the node, including those being removed."""
     down: bool = False
     """Whether the node is down or has never started. Such nodes are chosen last."""
 

@@ -38,7 +38,7 @@ class ClusterLoad:
 
     @property
     def size(self) -> int:
-        """Number of nodes that are not leaving."""
+        """Number of nodes, excluding those being removed from the cluster."""
         return sum(state != "leaving" for state in self._states.values())
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
@@ -82,7 +82,7 @@ def plan_reassignment(
 
 
 def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster: ClusterLoad) -> bool:
-    """Return whether the current target has a voter on an unhealthy node that the new placement avoids."""
+    """Return whether `assignment` has a voter on a dead or draining node that does not vote in `placements`."""
     voting = {node for node, votes in placements if votes}
     return any(
         each.votes and not cluster.is_healthy(each.node) and each.node not in voting for each in assignment.target
@@ -144,7 +144,7 @@ def _best_swap(chosen: list[int], cluster: ClusterLoad) -> list[int]:
 
 
 def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mapping[str, int]) -> int:
-    """Return how many more replicas would share the moved replica's rack. Moving to an unlabelled node gives 0."""
+    """Return the change in same-rack replicas if one moves from `donor` to `recipient` (0 if it has no rack)."""
     here = rack_counts.get(donor.rack, 0) if donor.rack else 0
     return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0
 

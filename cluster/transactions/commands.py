@@ -68,7 +68,7 @@ class StageOffsets:
     producer_id: int
     epoch: int
     until_ms: int
-    """The log time after which this command is rejected."""
+    """Deadline for this command, checked against the newest timestamp in the coordinator's log."""
     commit: bytes
     """The encoded offset commit, in the format used outside transactions."""
     member: str

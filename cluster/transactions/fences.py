@@ -19,13 +19,13 @@ from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 LATE_MS = 60_000
-"""Grace period after a transaction's timeout in which it may still open on a partition, in log time."""
+"""How long after a transaction's timeout a partition still accepts the transaction's first request."""
 CLEANUP_BATCH = 10
-"""Fences checked for expiry per added fence. Live ones rotate to the back, so they never block cleanup."""
+"""How many records of ended transactions are checked for expiry each time a transaction ends."""
 
 
 class Fences:
-    """The highest ended epoch of each recent transactional producer."""
+    """Remembers each producer's last ended transaction, so that delayed requests cannot reopen it."""
 
     def __init__(self) -> None:
         self._ended: OrderedDict[int, tuple[int, int]] = OrderedDict()  # producer id -> (epoch, expiry)
@@ -34,7 +34,7 @@ class Fences:
         return len(self._ended)
 
     def end(self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int) -> None:
-        """Fence this and all earlier epochs until `until_ms`, or for LATE_MS if that time has passed."""
+        """Reject the producer's epochs up to `epoch` until `until_ms`, or for LATE_MS if that time has passed."""
         if until_ms < log_time_ms:
             until_ms = log_time_ms + LATE_MS
         fence = self._ended.pop(producer_id, (-1, 0))
@@ -48,7 +48,7 @@ class Fences:
     def check_open(
         self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int
     ) -> TransactionAborted | None:
-        """Return an error if the transaction is fenced or past `until_ms`. Only the latter has `clock_ms`."""
+        """Return an error if the transaction has already ended or `until_ms` has passed, otherwise None."""
         label = f"the transaction of producer {producer_id}, epoch {epoch}"
         if epoch <= self._ended.get(producer_id, (-1, 0))[0]:
             return TransactionAborted(f"{label} has ended; nothing was done: begin a new one", epoch=epoch)
@@ -62,12 +62,12 @@ class Fences:
         return None
 
     def snapshot(self) -> Steps[list[bytes]]:
-        """Encode the fences canonically. Their cleanup order is part of the state."""
+        """Encode (producer id, epoch, expiry) of each ended transaction, keeping their order."""
         return pack_rows((producer_id, *fence) for producer_id, fence in list(self._ended.items()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[Fences]:
-        """Rebuild the fences from a snapshot, in steps."""
+        """Rebuild the fences from a snapshot, yielding between chunks so the event loop is not blocked."""
         fences = cls()
         for producer_id, epoch, until_ms in unpack_rows(snapshot):
             fences._ended[producer_id] = epoch, until_ms

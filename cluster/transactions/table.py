@@ -32,7 +32,6 @@ from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, unpack_rows
 
 TRANSACTION_MS_MIN = 1_000
-"""Minimum transaction timeout."""
 TRANSACTION_MS_MAX = 900_000
 """Maximum transaction timeout, which bounds how long a transaction can block a topic's readers."""
 TRANSACTION_GROUPS_MAX = 1_000
@@ -46,14 +45,14 @@ TRANSACTION_IDLE_MS_MIN = 10_000
 short enough that ended transactions can hardly fill the table.
 """
 EXPIRY_BATCH = 100
-"""Maximum ids expired by one command."""
+"""Maximum idle transactional ids removed each time a new id is added."""
 OUTCOMES_KEPT = 5
 """Number of earlier outcomes kept per transactional id."""
 EPOCH_MAX = 32_766
 """The highest epoch. After it, the transactional id switches to a new producer id."""
 
 SNAPSHOT_FORMAT = 1
-"""First element of a snapshot."""
+"""Format version, stored as the first element of a snapshot."""
 
 ONGOING, COMMITTING, ABORTING, COMMITTED, ABORTED = range(5)
 STATES = ("ongoing", "committing", "aborting", "committed", "aborted")
@@ -97,7 +96,7 @@ class Transaction:
     timeout_ms: int
     began_ms: int
     last_ms: int
-    """Log time of the last activity."""
+    """When the transaction began, last added a partition, or was decided, by the log's timestamps."""
     state: int = ONGOING
     reason: str = ""
     groups: set[int] = field(default_factory=set)
@@ -107,7 +106,7 @@ class Transaction:
 
     @property
     def until_ms(self) -> int:
-        """The deadline for opening the transaction on a partition."""
+        """The time after which a partition rejects this transaction's first request to it."""
         return self.began_ms + self.timeout_ms + LATE_MS
 
     @property
@@ -270,7 +269,7 @@ class TransactionTable:
             )
 
     def snapshot(self) -> Steps[bytes]:
-        """Encode the table as of this call, in steps. Equal states give equal bytes."""
+        """Encode the table as it is now, yielding between chunks so the event loop is not blocked."""
         return _snapshot(self.log_time_ms, list(self._by_name), self._views.begin(partial(_row, self._by_name)))
 
     def restore(self, other: TransactionTable) -> None:
@@ -279,7 +278,7 @@ class TransactionTable:
 
     @classmethod
     def restored(cls, state: bytes) -> Steps[TransactionTable]:
-        """Rebuild a table from a snapshot, in steps. Raises NewerVersion for an unknown format."""
+        """Rebuild a table from a snapshot, yielding to the event loop between chunks. Raises NewerVersion."""
         format_version, *rest = cbor2.loads(state)
         if format_version != SNAPSHOT_FORMAT:
             raise NewerVersion(f"transactions of format {format_version}; this version reads {SNAPSHOT_FORMAT}")

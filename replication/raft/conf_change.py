@@ -43,7 +43,7 @@ def begin(core: RaftCore, now_ns: int, voters: Mapping[int, int], learners: Mapp
 
 
 def appended(core: RaftCore, now_ns: int, entries: Sequence[Entry]) -> None:
-    """Put any memberships among the newly appended entries into effect."""
+    """Apply any membership changes among newly appended entries, without waiting for them to commit."""
     changes = [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
     if changes:
         core.memberships += [(entry.index, decode_membership(entry.payload)) for entry in changes]
@@ -52,7 +52,7 @@ def appended(core: RaftCore, now_ns: int, entries: Sequence[Entry]) -> None:
 
 
 def clear_removed_if_member(core: RaftCore) -> None:
-    """Clear `removed` if the membership includes this replica again. It may be the group's only voter."""
+    """Let a removed replica start elections again if it has been added back to the group."""
     if core.replica in core.membership:
         core.removed = False
 
@@ -68,7 +68,7 @@ def truncated(core: RaftCore, index: int) -> None:
 
 
 def on_membership_changed(core: RaftCore, now_ns: int) -> None:
-    """Report the new membership to the driver and update the leader's progress tracking."""
+    """Put the new membership in the core's output and, on a leader, update the followers it tracks."""
     core.output.membership = core.membership
     if core.role is Role.LEADER:
         leader.sync_progress(core, now_ns)
@@ -90,7 +90,7 @@ def committed(core: RaftCore, now_ns: int) -> None:
 
 
 def resend_removed(core: RaftCore, request: VoteRequest) -> None:
-    """Resend Removed to a non-member that missed it and would otherwise campaign forever."""
+    """Tell a removed replica that still requests votes that it was removed, so it stops starting elections."""
     known = request.source in core.membership or core.membership_index > core.commit
     if core.role is Role.LEADER and not known and request.term <= core.term + 1:
         core.send(Removed(core.replica, request.source, core.term, core.membership_index))

@@ -51,7 +51,7 @@ RETRY_AFTER_MS = 100
 
 
 def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenate[Any, int, P], R]:
-    """Wrap an input method to record the time and notify `observer` after each call."""
+    """Decorate a RaftCore event method to store `now_ns` before each call and notify `observer` after it."""
 
     @wraps(method)
     def observed(core: RaftCore, now_ns: int, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -139,7 +139,7 @@ class RaftCore:
         self.settings = settings
         self.random = random
         self.now_ns = now_ns
-        """Time of the latest input."""
+        """The time passed with the most recent message, tick or other event."""
         self.observer: Callable[[str, tuple[Any, ...]], None] | None = None
 
         self.term = vote.term
@@ -155,7 +155,7 @@ class RaftCore:
         self.leader = 0
         self.failure = ""
         self.lost = False
-        """Whether this replica is fenced because a leader proved that it lost acknowledged entries."""
+        """Whether this replica was stopped because the leader found it missing entries it had acknowledged."""
 
         self.commit = log.snapshot_index
         """Commit index. Never decreases; applied_index <= commit <= log.last_index."""
@@ -190,16 +190,16 @@ class RaftCore:
         self.progress: dict[int, Progress] = {}
         """Replication progress of the other members. Empty unless this replica is the leader."""
         self.throttled: Collection[int] = ()
-        """New replicas whose catch-up is throttled. Their entries go through Output.to_load even if cached."""
+        """New replicas that are sent the existing log at a limited rate."""
         self.sequence_floor = 0
-        """Highest append sequence sent to a removed member.
+        """Highest Append sequence number sent to any member that has since been removed.
 
-        New members start from here, so late responses from a re-added member are recognized as stale.
+        Numbering for new members starts here, so late responses from a re-added member are recognized as stale.
         """
         self.first_of_term = 0
         self.heartbeat_due_ns: int | None = None
         self.dirty = False
-        """Whether any follower may have something waiting to be sent."""
+        """Whether the leader may have entries or probes to send on the next `take`."""
         self.uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) of each proposal
         self.uncommitted_bytes = 0
         self.transferring_to = 0
@@ -347,7 +347,7 @@ class RaftCore:
 
     @_input
     def loaded(self, now_ns: int, replica: int, first_index: int, entries: list[Entry]) -> None:
-        """Accept the entries requested in Output.to_load. The list is empty if they could not be read."""
+        """Send a follower the entries read from disk for Output.to_load. An empty list means the read failed."""
         if self.role is Role.LEADER and replica in self.progress:
             leader.loaded(self, now_ns, self.progress[replica], first_index, entries)
 
@@ -388,7 +388,7 @@ class RaftCore:
 
     @_input
     def wake(self, now_ns: int) -> None:
-        """Leave quiescence, for example because the nodes disagree about whether this group is quiesced."""
+        """Restart the timers and heartbeats of a replica that paused them because its group was idle."""
         if self.asleep:
             quiescence.wake(self, now_ns)
 
@@ -423,7 +423,7 @@ class RaftCore:
         self.asleep = False
 
     def take(self) -> Output:
-        """Return the accumulated output, which the driver then owns."""
+        """Return and reset the work accumulated for the caller, such as messages to send and the commit index."""
         if self.role is Role.LEADER:
             leader.flush(self)
         output, self._output = self._output, Output()
@@ -520,7 +520,6 @@ class RaftCore:
             raise NotLeader("this replica is transferring its leadership; nothing was done; try again")
 
     def election_timeout_ns(self) -> int:
-        """Draw a randomized election timeout."""
         minimum_ns = self.settings.election_ms * NS_PER_MS
         return minimum_ns + self.random.randrange(minimum_ns)
 
@@ -535,7 +534,7 @@ class RaftCore:
 _NO_MEMBERS = Membership({})
 
 _KEEPS_QUIESCED = (Quiesce, QuiesceResponse, HeartbeatResponse)
-"""Messages that do not wake a quiesced group: the quiescence handshake and late heartbeat responses."""
+"""Message types that do not restart the paused timers of an idle (quiesced) replica."""
 
 _HANDLERS: dict[type, Callable[[RaftCore, int, Any], None]] = {
     VoteRequest: elections.on_vote_request,

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def reset_timer(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
-    """Restart the election timer. A sole voter times out immediately."""
+    """Restart the election timer. `eager` shortens the timeout, and a group's only voter times out at once."""
     if _is_sole_voter(core):
         core.election_ns = now_ns
     elif eager:
@@ -112,7 +112,7 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
 
 
 def on_vote_response(core: RaftCore, now_ns: int, response: VoteResponse) -> None:
-    """Count a response if it belongs to the current election phase."""
+    """Count a vote or pre-vote response if this replica is currently collecting that kind."""
     if response.pre and response.granted and response.term != core.term + 1:
         return  # from an earlier pre-vote
     if core.candidate == ("pre" if response.pre else "real"):

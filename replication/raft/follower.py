@@ -112,7 +112,7 @@ def on_timeout_now(core: RaftCore, now_ns: int, request: TimeoutNow) -> None:
 
 
 def on_lost(core: RaftCore, now_ns: int, lost: Lost) -> None:
-    """Fence this replica because the leader proved that it lost acknowledged entries."""
+    """Stop this replica permanently, because the leader found it missing entries it had acknowledged."""
     core.lost = True
     core.fence(
         now_ns,
@@ -122,7 +122,7 @@ def on_lost(core: RaftCore, now_ns: int, lost: Lost) -> None:
 
 
 def accept_leader(core: RaftCore, now_ns: int, leader: int) -> bool:
-    """Record contact from the leader. If the term already has another leader, fence and return False."""
+    """Record contact from the leader. If the term has a different leader, stop this replica and return False."""
     if core.role is Role.LEADER or core.leader not in (0, leader):
         core.fence(now_ns, f"replicas {core.leader} and {leader} both lead term {core.term}")
         return False
@@ -137,7 +137,7 @@ def accept_leader(core: RaftCore, now_ns: int, leader: int) -> bool:
 
 
 def _merge_entries(core: RaftCore, now_ns: int, append: Append, entries: Sequence[Entry]) -> bool:
-    """Append entries, truncating any conflict. Return False if they were rejected or the replica was fenced."""
+    """Append entries, truncating conflicts. Return False if log damage or a committed entry prevents it."""
     log = core.log
     known = 0
     for position, entry in enumerate(entries):

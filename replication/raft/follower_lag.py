@@ -18,8 +18,6 @@ CAUGHT_UP_MS = 2_000
 
 @dataclass(frozen=True, slots=True)
 class FollowerStatus:
-    """Replication status of one follower or learner."""
-
     replica: int
     node: int
     voter: bool
@@ -27,7 +25,7 @@ class FollowerStatus:
     lag_entries: int
     """Number of committed entries that the follower has not acknowledged."""
     index: int
-    """The follower's match index."""
+    """Index of the last log entry that the follower has acknowledged."""
 
 
 def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:

@@ -47,7 +47,7 @@ def become_leader(core: RaftCore, now_ns: int) -> None:
 
 
 def sync_progress(core: RaftCore, now_ns: int) -> None:
-    """Add and remove progress records to match the effective membership."""
+    """Start tracking replication to new members, and stop tracking removed ones."""
     members = core.membership.members()
     for replica in [replica for replica in core.progress if replica not in members]:
         core.sequence_floor = max(core.sequence_floor, core.progress.pop(replica).sequence)
@@ -63,7 +63,7 @@ def sync_progress(core: RaftCore, now_ns: int) -> None:
 
 
 def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
-    """Write entries of this term; they are sent with the next `take`."""
+    """Append entries to the leader's log. The next `RaftCore.take` sends them to the followers."""
     batch = EntryBatch(entries)
     core.write(batch)
     core.uncommitted.append((batch[-1].index, batch.payload_bytes))
@@ -103,7 +103,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
 
 
 def probe_now(core: RaftCore, progress: Progress) -> None:
-    """Probe a follower immediately because recent messages to it may have been lost."""
+    """Recheck at once where a follower's log matches ours, because recent messages to it may have been lost."""
     if progress.mode is ReplicationMode.REPLICATE or progress.mode is ReplicationMode.PROBE:
         progress.probe()
     progress.probed_ns = None
@@ -174,7 +174,7 @@ def on_append_response(core: RaftCore, now_ns: int, response: AppendResponse) ->
 
 
 def on_heartbeat_response(core: RaftCore, now_ns: int, response: HeartbeatResponse) -> None:
-    """Record that a follower is active, and confirm any reads that its response completes."""
+    """Record that a follower is active, and release reads for which a quorum has now confirmed our leadership."""
     progress = core.progress.get(response.source)
     if core.role is not Role.LEADER or progress is None:
         return
@@ -185,7 +185,7 @@ def on_heartbeat_response(core: RaftCore, now_ns: int, response: HeartbeatRespon
 
 
 def flush(core: RaftCore) -> None:
-    """Start a ReadIndex round and send pending entries. Called before the output is taken."""
+    """Send pending entries to followers, plus heartbeats if queued reads need leadership confirmed."""
     if core.reads.has_queued and core.commit >= core.first_of_term:
         core.reads.begin(core.commit)
         for progress in core.progress.values():
@@ -320,7 +320,7 @@ def _send_log(core: RaftCore, progress: Progress, batches: dict[int, Sequence[En
 
 
 def _is_throttled(core: RaftCore, progress: Progress) -> bool:
-    """Return whether this follower's entries must go through the driver's catch-up throttle."""
+    """Return whether this follower is a new replica far enough behind for its catch-up to be rate limited."""
     lag = core.log.last_index - progress.next
     return bool(core.throttled) and progress.replica in core.throttled and lag >= THROTTLE_LAG_ENTRIES
 
@@ -382,7 +382,7 @@ def _confirm_reads(core: RaftCore) -> None:
 
 
 def is_active(core: RaftCore, now_ns: int, progress: Progress) -> bool:
-    """Return whether the follower responded within the election timeout or is quiesced on a live node."""
+    """Return whether the follower responded within the election timeout, or is idle on a node that is up."""
     since_ns = now_ns - core.settings.election_ms * NS_PER_MS
     return progress.heard_ns > since_ns or (progress.asleep and progress.node not in core.down)
 

@@ -27,7 +27,7 @@ SCAN_ENTRIES_MAX = 4_096
 
 
 class Log(Protocol):
-    """A Raft group's log. While a core exists, it is the only writer."""
+    """The log storage of one Raft replica. Only its RaftCore writes to it."""
 
     @property
     def snapshot_index(self) -> int: ...
@@ -41,7 +41,7 @@ class Log(Protocol):
 
     @property
     def last_offset(self) -> int:
-        """The last record offset covered by an entry."""
+        """Offset of the newest published record. Differs from `last_index`, as an entry can hold many records."""
 
     def term_at(self, index: int) -> int | None:
         """Return an entry's term, or None if it is damaged or outside snapshot_index..last_index."""

@@ -33,7 +33,7 @@ class Membership:
         return bool(self.outgoing)
 
     def voter_sets(self) -> tuple[Mapping[int, int], ...]:
-        """Return the voter sets. A quorum is a majority of each."""
+        """Return the voters, plus the previous voters during a change. A quorum needs a majority of each set."""
         return (self.voters, self.outgoing) if self.outgoing else (self.voters,)
 
     def is_voter(self, replica: int) -> bool:
@@ -47,13 +47,13 @@ class Membership:
         return replica in self.voters or replica in self.outgoing or replica in self.learners
 
     def begin_change(self, voters: Mapping[int, int], learners: Mapping[int, int]) -> Membership:
-        """Return the first membership of a change: joint if the voters differ, otherwise final."""
+        """Return the next membership. If the voters change, it also keeps the old voters (joint consensus)."""
         if dict(voters) == dict(self.voters):
             return Membership(dict(voters), dict(learners))
         return Membership(dict(voters), dict(learners), dict(self.voters))
 
     def leave_joint(self) -> Membership:
-        """Return the final membership, without the outgoing voter set."""
+        """Return the membership that completes a voter change, with the old voter set dropped."""
         return Membership(dict(self.voters), dict(self.learners))
 
     def encode(self) -> bytes:

@@ -77,9 +77,9 @@ class Heartbeat:
     target: int
     term: int
     commit: int
-    """The commit index, capped at this follower's match index."""
+    """The leader's commit index, capped at the last index this follower has acknowledged."""
     read: int
-    """The latest ReadIndex round, which the response echoes."""
+    """Number of the latest batch of linearizable reads. The follower echoes it to confirm the leader for them."""
 
 
 @dataclass(slots=True)
@@ -113,7 +113,7 @@ class TimeoutNow:
 
 @dataclass(slots=True)
 class Quiesce:
-    """Asks a follower of an idle group to quiesce. Heartbeats stop until the group wakes."""
+    """Asks a follower of an idle group to pause its election timer, so the leader can stop sending heartbeats."""
 
     source: int
     target: int
@@ -144,7 +144,7 @@ class Removed:
 
 @dataclass(slots=True)
 class Lost:
-    """Tells the target to fence itself because it lost entries that it had acknowledged."""
+    """Tells a follower to stop permanently because it lost entries that it had acknowledged."""
 
     source: int
     target: int

@@ -11,8 +11,6 @@ from replication.raft.messages import Message, SnapshotOffer
 
 @dataclass(frozen=True, slots=True)
 class RoleState:
-    """A replica's term, role and known leader, as reported to the driver."""
-
     term: int
     role: Role
     leader: int
@@ -20,7 +18,7 @@ class RoleState:
     ready: bool
     """Whether this replica is the leader and has applied the first entry of its term."""
     reason: str = ""
-    """Human-readable reason why the replica is fenced."""
+    """Why the replica was stopped, if `role` is FENCED."""
 
 
 @dataclass(slots=True)
@@ -40,9 +38,9 @@ class Output:
     commit: int = 0
     """The commit index. The driver applies entries up to it and calls `applied`."""
     reads: list[tuple[int, int]] = field(default_factory=list)
-    """(ticket, index) of confirmed reads. Each can be served once `index` is applied."""
+    """(read id, log index) of linearizable reads that can be served once that index is applied."""
     lost_reads: list[int] = field(default_factory=list)
-    """Tickets of reads that failed because leadership ended."""
+    """Ids from `RaftCore.read_index` of the reads that failed because leadership ended."""
     role_state: RoleState | None = None
     """The new role state, if it changed."""
     membership: Membership | None = None

@@ -20,7 +20,7 @@ class ReplicationMode(Enum):
 
 
 class Progress:
-    """The leader's view of one follower. Invariant: match < next."""
+    """The leader's record of how much of the log one follower has, and what is in flight to it."""
 
     __slots__ = (
         "acked_ns",
@@ -55,36 +55,36 @@ class Progress:
         self.sequence = 0
         """Sequence number of the last append sent."""
         self.confirmed_sequence = 0
-        """Last append sent before `match` was learned. Only rejections of later appends can prove data loss."""
+        """Value of `sequence` when `match` last advanced. Tells stale rejections from real data loss."""
         self.paused_sequence = 0
-        """Last append sent before falling back to PROBE or SNAPSHOT.
+        """Sequence number of the last append sent before falling back to PROBE or SNAPSHOT.
 
-        Responses up to this number do not change the mode. Otherwise each rejection would resend the window.
+        Responses up to this number are stale. Acting on each rejection would resend the same entries repeatedly.
         """
         self.window: deque[tuple[int, int]] = deque()  # (last index, bytes) of each append in flight
         self.window_bytes = 0
         self.probed_ns: int | None = None
         """When the outstanding probe or snapshot offer was sent."""
         self.needs_probe = False
-        """Whether to send a probe even if there are no new entries."""
+        """Whether to send an Append even without new entries, to check where the follower's log matches."""
         self.loading = False
-        """Whether the driver is reading entries for this follower."""
+        """Whether entries for this follower are being read from disk."""
         self.heard_ns = now_ns
         self.acked_ns = now_ns
-        """When the in-flight window last advanced."""
+        """When the follower last acknowledged entries, or sending resumed. The resend timeout counts from here."""
         self.read = 0
-        """The latest ReadIndex round that the follower confirmed."""
+        """Number of the latest batch of linearizable reads for which the follower confirmed the leader."""
         self.asleep = False
-        """Whether the follower agreed to quiesce."""
+        """Whether the follower agreed to go without heartbeats while the group is idle."""
         self.damaged = False
         """Whether the follower needs a snapshot to repair its storage. Replication continues meanwhile."""
         self.damaged_until = 0
-        """Lowest snapshot index that covers all reported damage to committed entries."""
+        """The log index a snapshot must reach to replace the follower's damaged entries."""
         self.offered_ns: int | None = None
         """When a repair snapshot was last offered."""
 
     def probe(self) -> None:
-        """Discard the in-flight window and probe from the match index."""
+        """Forget the appends in flight and resend from the last acknowledged entry, one append at a time."""
         self.mode = ReplicationMode.PROBE
         self.next = self.match + 1
         self._pause()
@@ -110,7 +110,6 @@ class Progress:
         return len(self.window) >= messages or (bool(self.window) and self.window_bytes >= size_bytes)
 
     def sent(self, last_index: int, size_bytes: int, now_ns: int) -> None:
-        """Add an append to the in-flight window."""
         if not self.window:
             self.acked_ns = now_ns
         self.window.append((last_index, size_bytes))

@@ -37,7 +37,7 @@ def maybe_quiesce(core: RaftCore, now_ns: int) -> bool:
 
 
 def mark_active(core: RaftCore, now_ns: int) -> None:
-    """Wake the replica and reset its count of idle heartbeats."""
+    """Restart the countdown to quiescence, and resume the replica's timers if they were paused."""
     core.idle_heartbeats = 0
     if core.asleep:
         wake(core, now_ns)
@@ -61,7 +61,7 @@ def wake(core: RaftCore, now_ns: int) -> None:
 
 
 def node_down(core: RaftCore, now_ns: int, node: int) -> None:
-    """Handle a node failure: a leader wakes to check its quorum, and a follower led from there campaigns early."""
+    """Handle a node failure. A leader rechecks its quorum; a follower that lost its leader campaigns early."""
     if core.role is Role.LEADER:
         if core.asleep and any(progress.node == node for progress in core.progress.values()):
             wake(core, now_ns)
@@ -75,7 +75,7 @@ def node_down(core: RaftCore, now_ns: int, node: int) -> None:
 
 
 def on_quiesce(core: RaftCore, now_ns: int, sleep: Quiesce) -> None:
-    """Agree to quiesce if the log is complete, intact and durable."""
+    """Pause this follower's timers if it has the leader's whole log safely on disk, and tell the leader."""
     if not follower.accept_leader(core, now_ns, sleep.source):
         return
     agreed = (

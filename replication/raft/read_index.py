@@ -14,7 +14,7 @@ class PendingReads:
 
     def __init__(self) -> None:
         self.round = 0
-        """Number of the latest round started."""
+        """Number of the latest heartbeat round sent to confirm leadership for a batch of reads."""
         self._tickets = 0
         self._asked: list[int] = []
         self._rounds: deque[tuple[int, int, list[int]]] = deque()  # (round, index, tickets)
@@ -24,23 +24,23 @@ class PendingReads:
 
     @property
     def has_queued(self) -> bool:
-        """Whether any reads are waiting for a round to start."""
+        """Whether any reads still need heartbeats sent to confirm leadership for them."""
         return bool(self._asked)
 
     def add(self) -> int:
-        """Queue a read and return its ticket."""
+        """Queue a read and return an id that `confirmed` or `drop` later reports."""
         self._tickets += 1
         self._asked.append(self._tickets)
         return self._tickets
 
     def begin(self, index: int) -> None:
-        """Start a round for all queued reads at commit index `index`."""
+        """Batch the queued reads under a new heartbeat round number, to be served at commit index `index`."""
         self.round += 1
         self._rounds.append((self.round, index, self._asked))
         self._asked = []
 
     def confirmed(self, round_: int) -> list[tuple[int, int]]:
-        """Remove and return (ticket, index) of all reads up to a round that a quorum has confirmed."""
+        """Remove and return (read id, commit index) of the reads in heartbeat rounds up to `round_`."""
         safe: list[tuple[int, int]] = []
         while self._rounds and self._rounds[0][0] <= round_:
             _, index, tickets = self._rounds.popleft()
@@ -48,7 +48,7 @@ class PendingReads:
         return safe
 
     def drop(self) -> list[int]:
-        """Remove all pending reads and return their tickets. Ticket and round numbers are never reused."""
+        """Remove all pending reads and return their ids."""
         lost = [ticket for _, _, tickets in self._rounds for ticket in tickets] + self._asked
         self._rounds.clear()
         self._asked = []

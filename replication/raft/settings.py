@@ -33,6 +33,6 @@ class RaftSettings:
     promotion_entries: int = 1_024
     """Maximum entries that a learner may be behind when it is promoted to voter."""
     quiet_beats: int = 5
-    """Number of idle heartbeats after which a group quiesces."""
+    """Number of heartbeat intervals without activity after which a group pauses its heartbeats."""
     sleeps: bool = True
     """Whether idle groups quiesce, stopping their heartbeats and timers."""
