@@ -11,7 +11,7 @@ Exists = Callable[[str], bool]
 
 FOLDERS = (
     *("plait", "replication", "cluster", "node", "gateways"),
-    *("tests", "scripts", "docs", "examples", "bench", "deploy", r"\.ci"),
+    *("tests", "scripts", "docs", "examples", "deploy", r"\.ci"),
 )
 """Top-level directories by which repository paths are recognized."""
 ONLY_IN_THE_WHEEL = "plait/_server"
