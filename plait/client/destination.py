@@ -1,0 +1,209 @@
+"""What queues and topics have in common: publishing, settings and descriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Literal, Unpack
+
+from anyio.lowlevel import checkpoint
+
+from plait.client.accumulator import (
+    BATCH_BYTES,
+    BATCH_BYTES_MAX,
+    BUFFER_BYTES_MAX,
+    Accumulator,
+    AccumulatorOptions,
+    Compression,
+    OpenBatch,
+)
+from plait.client.connection import Connection, closed_error
+from plait.client.delivery import DeliveryOptions
+from plait.client.messages import Headers, Message, Received, header_pairs
+from plait.client.producer import Producer
+from plait.wire import Buffer
+from plait.wire.errors import NotFound, PlaitError, SettingInvalid
+
+if TYPE_CHECKING:
+    from plait.client.client import Client
+
+Kind = Literal["topic", "queue"]
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt:
+    """The position of a stored message.
+
+    `timestamp_ms` is the broker's time in Unix milliseconds, or -1 if unknown. `duplicate` means that an earlier
+    attempt of the same publish had already stored the message at this position.
+    """
+
+    partition: int
+    offset: int
+    timestamp_ms: int
+    duplicate: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """A snapshot of a topic's or queue's settings and state."""
+
+    name: str
+    kind: Kind
+    partitions: int
+    settings: dict[str, Any]
+    details: dict[str, Any]
+    """The broker's full response. `partitions_detail` has each partition's offsets, backlog and leases."""
+
+    @property
+    def discarded(self) -> dict[str, int]:
+        """Messages removed from a queue without an ack, by reason. For a topic, see `Topic.subscriptions`."""
+        return dict(self.details.get("discarded", {}))
+
+
+class Destination:
+    """Publishing and administration methods common to queues and topics."""
+
+    arranged = False
+    """Whether records may be grouped by priority within a batch."""
+
+    def __init__(self, client: Client, description: Description) -> None:
+        self.name = description.name
+        self.partitions = description.partitions
+        self.settings = description.settings
+        self._client = client
+        self._connection: Connection = client._connection
+
+    async def publish(
+        self,
+        value: Buffer | None,
+        *,
+        key: Buffer | None = None,
+        headers: Headers | None = None,
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+        **delivery: Unpack[DeliveryOptions],
+    ) -> Receipt:
+        """Publish one message and return its position once it is durable.
+
+        `key` or `partition` selects the partition. A key with `value=None` is a tombstone. `timestamp_ms` is in
+        Unix milliseconds. For delay, TTL and priority, see `DeliveryOptions`.
+
+        Concurrent publishes share batches; use `producer` to stream from one task. Retries are idempotent. A
+        cancelled publish may still be stored.
+
+        Raises Overloaded if backpressure lasts until the deadline, RecordTooLarge, StorageFull, TimedOut (not
+        stored), or OutcomeUnknown (no response by the deadline, so possibly stored).
+        """
+        accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
+        if isinstance(partition, int) and partition >= accumulator.partitions:
+            await accumulator.refresh_partitions()
+        await accumulator.wait_for_space()
+        batch, number = accumulator.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
+        batch.awaited = True
+        accumulator.send_soon(batch)
+        try:
+            stored = await batch.future.wait()
+        except NotFound:
+            await self._refresh_partitions()
+            raise
+        offset = stored.base_offset + batch.encoded_index(number)
+        return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
+
+    async def publish_many(self, messages: Iterable[Buffer | Message | Received]) -> int:
+        """Publish messages in batches and return their count once all are durable.
+
+        Raises the first failed batch's error (see `publish`). Its `details["stored"]` counts the stored messages.
+        """
+        accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
+        batches: dict[OpenBatch, None] = {}
+        count = 0
+        for message in messages:
+            if accumulator.is_full:
+                await accumulator.wait_for_space()
+            if isinstance(message, Message):
+                pairs = header_pairs(message.headers, message.delivery)
+                batch, _ = accumulator.add(message.value, message.key, pairs, message.timestamp_ms, None)
+            elif isinstance(message, Received):
+                items = [(name, value or b"") for name, value in message.header_items]
+                value = message.value if message.has_value or message.key is None else None
+                batch, _ = accumulator.add(value, message.key, items, message.timestamp_ms, None)
+            else:
+                batch, _ = accumulator.add(message, None, (), None, None)
+            count += 1
+            if batch not in batches:
+                batch.awaited = True
+                batches[batch] = None
+                await checkpoint()  # yield once per batch so that other tasks can run
+        for batch in batches:
+            accumulator.send_soon(batch)
+        for batch in batches:
+            await batch.future.wait_done()
+        failed = [batch for batch in batches if batch.future.error is not None]
+        if failed:
+            error = failed[0].future.error
+            if isinstance(error, PlaitError):
+                error.details["stored"] = count - sum(batch.records for batch in failed)
+            if isinstance(error, NotFound):
+                await self._refresh_partitions()
+            raise error or closed_error()
+        return count
+
+    async def _refresh_partitions(self) -> None:
+        """Reload the partition count, in case the topic or queue was recreated with fewer partitions."""
+        with suppress(PlaitError):
+            self._client._drop_stale_accumulator(await self.describe())
+
+    def producer(
+        self,
+        *,
+        linger_ms: float = 5,
+        batch_bytes: int = BATCH_BYTES,
+        buffer_bytes_max: int = BUFFER_BYTES_MAX,
+        compression: Compression = "none",
+        idempotent: bool = True,
+        deadline_s: float | None = None,
+    ) -> Producer:
+        """Create a buffered, pipelined producer: `async with topic.producer() as producer:`.
+
+        - `batch_bytes`, `linger_ms`: a batch is sent at this size or age. While a partition has five batches in
+          flight, the next batch keeps growing.
+        - `buffer_bytes_max`: `send` waits while this many bytes are unacknowledged.
+        - `deadline_s`: seconds for which a record is retried. Defaults to the client's deadline.
+        - `idempotent`: if false, the broker keeps no producer state and a lost response raises OutcomeUnknown.
+
+        Raises SettingInvalid if `batch_bytes` is out of range.
+        """
+        if not 1 <= batch_bytes <= BATCH_BYTES_MAX:
+            raise SettingInvalid(f"batch_bytes must be from 1 to {BATCH_BYTES_MAX}, got {batch_bytes}.")
+        options = AccumulatorOptions(
+            linger_s=linger_ms / 1000,
+            batch_bytes=batch_bytes,
+            buffer_bytes_max=max(buffer_bytes_max, batch_bytes),
+            compression=compression,
+            idempotent=idempotent,
+            deadline_s=self._connection.deadline_s if deadline_s is None else deadline_s,
+            group_by_priority=self.arranged,
+        )
+        leaders = self._client._leaders
+        return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options))
+
+    async def change(self, /, **settings: Any) -> Description:
+        """Update this topic's or queue's settings. See `Client.change`."""
+        result = await self._client.change(self.name, **settings)
+        self.settings, self.partitions = result.settings, result.partitions
+        return result
+
+    async def describe(self) -> Description:
+        """Return this topic's or queue's settings and current state. Raises NotFound."""
+        result = await self._client.describe(self.name)
+        self.partitions = result.partitions
+        return result
+
+    async def delete(self) -> None:
+        """Delete this topic or queue and all its messages. See `Client.delete`."""
+        await self._client.delete(self.name)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.name!r}, partitions={self.partitions})"
