@@ -250,11 +250,14 @@ class Consumer(_ContextWrapper[AsyncConsumer]):
         return self
 
     def __next__(self) -> Leased:
-        attachment = self._inner._attachment
+        attachment = None if self._inner._stopped else self._inner._attachment
         message = attachment.take(time.monotonic()) if attachment is not None else None  # asyncio's clock
         if message is None and (message := self._portal.call(self._next)) is None:
             raise StopIteration
         return Leased(message, self)
+
+    def stop(self) -> None:
+        self._inner.stop()
 
     async def _next(self) -> AsyncLeased | None:
         return await anext(self._inner, None)
@@ -288,6 +291,8 @@ class Reader(_ContextWrapper[AsyncReader]):
 
     def __next__(self) -> Received:
         while True:
+            if self._inner._stopped:
+                self._buffered.clear()
             if not self._buffered:
                 self._buffered.extend(_pull_or_stop(self._portal, self._inner))
             message = self._buffered.popleft()
@@ -295,6 +300,9 @@ class Reader(_ContextWrapper[AsyncReader]):
                 return message
 
     close = _call(AsyncReader.aclose)
+
+    def stop(self) -> None:
+        self._inner.stop()
 
     @property
     def skipped_records(self) -> int:

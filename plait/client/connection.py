@@ -21,6 +21,7 @@ import anyio
 from plait.client.backoff import Backoff
 from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
 from plait.client.environment import ClientEnvironment, Stream
+from plait.client.event_loop import EventLoop
 from plait.client.failover import Address, Failover
 from plait.client.future import Future
 from plait.client.timers import Timers
@@ -114,7 +115,8 @@ class Connection:
     ) -> None:
         self.deadline_s = deadline_s
         self.environment = environment
-        self.timers = Timers()
+        self.loop = EventLoop()
+        self.timers = Timers(self.loop)
         self.incarnation = 0
         """The number of successful connects."""
         self.closed = False
@@ -179,6 +181,21 @@ class Connection:
     def cluster_id(self) -> str:
         """The cluster id in the most recent handshake, or "" before the first."""
         return self.welcome.cluster_id if self.welcome is not None else ""
+
+    def check_usable(self) -> None:
+        """Raise Closed if the client is closed, or RuntimeError if the caller is not on its event loop."""
+        if self.closed:
+            raise self.fatal or closed_error()
+        if self.loop.inherited:
+            raise RuntimeError(
+                "This async client was connected before the process forked. Connect in the child process, for "
+                "example in the application's startup hook."
+            )
+        if not self.loop.is_current:
+            raise RuntimeError(
+                "This async client belongs to another event loop. Connect once in each loop, or use "
+                "plait.blocking, whose client works from any thread."
+            )
 
     def supports(self, feature: str) -> bool:
         """Return whether the broker advertised `feature` in the most recent handshake."""

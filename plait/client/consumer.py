@@ -7,6 +7,7 @@ their leases expire.
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -21,6 +22,7 @@ from anyio.lowlevel import checkpoint
 
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply, closed_error, ignore_reply
+from plait.client.durations import Duration, seconds
 from plait.client.flow import PREFETCH_BYTES, FlowControl
 from plait.client.future import Future
 from plait.client.leases import Lease, LeaseTracker, Settlement
@@ -94,7 +96,10 @@ class Attachment:
         self._wake: anyio.Event | None = None
         self._in_flight: dict[Settlement, None] = {}
         self._abandoned = False
+        self._stopped = False
         self._attached = False
+        self.confirmed = False
+        """Whether the broker has accepted the current registration."""
         self.subscribe_request: Request | None = None
         """The request to resend if the shared subscription is auto-deleted before the first CONSUME succeeds."""
         self._backoff = Backoff(connection.environment.random)
@@ -121,11 +126,20 @@ class Attachment:
 
     def poll(self) -> Leased | None:
         """Return the next prefetched message, or None if there is none or its lease may have expired."""
+        return self.take(anyio.current_time()) if self._ready or self._decode() else None
+
+    def has_message(self) -> bool:
+        """Return whether `take` would return a message."""
+        with suppress(IndexError):  # another thread took it
+            return self._decode() and self._ready[0].lease.valid_until_s > anyio.current_time()
+        return False
+
+    def _decode(self) -> bool:
         while not self._ready:
             self._ready.extend(islice(self.current, DECODE_RECORDS))
             if not self._ready and not self.next_run():
-                return None
-        return self.take(anyio.current_time())
+                return False
+        return True
 
     def next_run(self) -> bool:
         """Point `current` at the next buffered range of leased messages. Return False if there is none."""
@@ -148,7 +162,8 @@ class Attachment:
         elif self._attached and self._probed:
             self._probed = False
             self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), ignore_reply)
-        self._wake = anyio.Event()
+        if self._wake is None or self._wake.is_set():
+            self._wake = anyio.Event()
         await self._wake.wait()
 
     async def flush(self) -> None:
@@ -184,6 +199,19 @@ class Attachment:
                     await settlement.future.wait_done()
         self._close()
 
+    def stop(self) -> None:
+        """Pause delivery and requeue the prefetched messages. Those already yielded keep their leases."""
+        self._stopped = True
+        if self._attached and not self.closed and self.connection.supports(FEATURE_SEEN):
+            self._flow.pause()
+            for message in self._take_current():
+                self.release(message.lease, message.offset)
+            while self._runs:
+                lease, run = self._runs.popleft()
+                for offset in range(run.first_offset, run.first_offset + run.count):
+                    self.release(lease, offset)
+        self._notify()
+
     def abandon(self) -> None:
         """Cancel a garbage-collected consumer once its yielded messages are settled or their leases expire."""
         if not self.closed and not self._abandoned:
@@ -197,7 +225,7 @@ class Attachment:
 
     def on_connect(self) -> None:
         if not self._attached and not self.closed:
-            if self._abandoned:
+            if self._abandoned or self._stopped:
                 self._close()
                 return
             self._attached = True
@@ -213,7 +241,7 @@ class Attachment:
 
     def _detached(self) -> None:
         """Discard buffered messages and leases after the broker has dropped this consumer and requeued them."""
-        self._attached = False
+        self._attached = self.confirmed = False
         self._runs.clear()
         self._flow.clear()
         self.current = iter(())
@@ -234,6 +262,8 @@ class Attachment:
             lease.valid_until_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
             self._flow.add(len(run.body))
+        if self._stopped:
+            self.stop()  # these were sent before the broker paused delivery
         self._notify()
 
     def on_gone(self, error: PlaitError) -> None:
@@ -250,6 +280,8 @@ class Attachment:
         if isinstance(reply, Ok):
             self._backoff.reset()
             self.subscribe_request = None
+            self.confirmed = True
+            self._notify()
             return
         self._attached = False
         request = self.subscribe_request
@@ -464,7 +496,17 @@ class Consumer:
     saw are requeued without counting as delivered.
     """
 
-    def __init__(self, attach: Callable[[], Attachment], prefetch: int, partitions: int = 1) -> None:
+    def __init__(
+        self,
+        attach: Callable[[], Attachment],
+        prefetch: int,
+        partitions: int = 1,
+        idle_timeout_s: Duration | None = None,
+    ) -> None:
+        self._idle_timeout_s = math.inf if idle_timeout_s is None else seconds(idle_timeout_s)
+        if not isinstance(self._idle_timeout_s, int | float) or not self._idle_timeout_s > 0:
+            raise SettingInvalid(f"idle_timeout_s must be above 0 seconds, or None, got {idle_timeout_s!r}.")
+        self._stopped = False
         self._attach = attach
         self._partitions = partitions
         self._attachment: Attachment | None = None
@@ -479,6 +521,18 @@ class Consumer:
         if self._attachment is None:
             attachment = self._attachment = self._attach()
             weakref.finalize(self, attachment.connection.schedule_cleanup, attachment.abandon).atexit = False
+            if self._stopped:
+                attachment.stop()
+
+    def stop(self) -> None:
+        """End iteration after the current message. Safe to call from a signal handler or any thread.
+
+        Messages already received keep their leases and can still be settled. Prefetched messages are requeued
+        without counting as delivered. A stopped consumer cannot be restarted.
+        """
+        self._stopped = True
+        if (attachment := self._attachment) is not None:
+            attachment.connection.timers.call_threadsafe(attachment.stop)
 
     async def claim(
         self,
@@ -538,7 +592,9 @@ class Consumer:
 
     def take_ready(self, limit: int) -> list[Leased]:
         """Return up to `limit` prefetched messages without waiting."""
-        return list(islice(iter(self._attachment.poll, None), limit)) if self._attachment is not None else []
+        if self._attachment is None or self._stopped:
+            return []
+        return list(islice(iter(self._attachment.poll, None), limit))
 
     def __aiter__(self) -> Consumer:
         return self
@@ -546,9 +602,12 @@ class Consumer:
     async def __anext__(self) -> Leased:
         self._left -= 1
         attachment = self._attachment
-        if self._left > 0 and attachment is not None and (message := attachment.poll()) is not None:
+        if self._left > 0 and attachment and not self._stopped and (message := attachment.poll()) is not None:
             return message
-        return await self._next()
+        while await self._wait_for_message():
+            if self._attachment is not None and (message := self._attachment.poll()) is not None:
+                return message
+        raise StopAsyncIteration
 
     async def __aenter__(self) -> Consumer:
         await self.start()
@@ -565,19 +624,31 @@ class Consumer:
             self._closed = True
             self._attachment.cancel_soon()
 
-    async def _next(self) -> Leased:
-        """Yield to the event loop, then wait for the next message."""
+    async def _wait_for_message(self) -> bool:
+        """Yield to the event loop, then wait until a message is ready. Return False if iteration has ended."""
         self._left = self._yield_records
         if self._attachment is None:
+            if self._stopped:
+                return False
             await self.start()
         attachment = self._attachment
         assert attachment is not None, "started"
         await checkpoint()
-        while not self._closed:
-            if (message := attachment.poll()) is not None:
-                return message
-            await attachment.wait()
-        raise StopAsyncIteration
+        idle_at_s = anyio.current_time() + self._idle_timeout_s
+        while not self._closed and not self._stopped:
+            if attachment.has_message():
+                return True
+            if self._idle_timeout_s == math.inf or not attachment.confirmed:
+                await attachment.wait()
+                idle_at_s = anyio.current_time() + self._idle_timeout_s  # an outage is not an empty queue
+                continue
+            with anyio.CancelScope(deadline=idle_at_s) as idle:
+                await attachment.wait()
+            if idle.cancelled_caught and attachment.confirmed and not attachment.has_message():
+                self._stopped = True
+        if self._stopped:
+            attachment.stop()
+        return False
 
 
 def check_prefetch(prefetch: int) -> None:

@@ -10,6 +10,7 @@ import anyio
 from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.destination import Destination
+from plait.client.durations import Duration
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.queue_admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
 
@@ -37,6 +38,7 @@ class Queue(Destination, Browsable):
         auto_extend: bool = True,
         priority: int = 0,
         exclusive: bool = False,
+        idle_timeout_s: Duration | None = None,
     ) -> Consumer:
         """Create a consumer: `async for message in queue.consume(): ...; await message.ack()`.
 
@@ -47,6 +49,7 @@ class Queue(Destination, Browsable):
         - `auto_extend`: renew leases while the consumer is open and the event loop runs.
         - `priority`: lower-priority consumers receive messages only while this one is at its prefetch limit.
         - `exclusive`: allow no other consumer. On a conflict, iterating the later consumer raises InUse.
+        - `idle_timeout_s`: end iteration, as `Consumer.stop` does, after waiting this long for a message.
 
         Raises SettingInvalid for an invalid prefetch limit.
         """
@@ -56,7 +59,7 @@ class Queue(Destination, Browsable):
         requested = {"priority": priority, "exclusive": exclusive}
         options = {name: value for name, value in requested.items() if value}
         attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)
-        return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions)
+        return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions, idle_timeout_s)
 
     async def pause(self) -> None:
         """Pause delivery to all consumers until `resume`. Publishing and existing leases are unaffected."""

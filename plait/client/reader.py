@@ -53,11 +53,11 @@ class FetcherSet:
             fetcher.pump()
 
     def on_disconnect(self) -> None:
-        self._notify()
+        self.notify()
 
     def on_chunk(self, fetcher: Fetcher) -> None:
         self._ready[fetcher] = None
-        self._notify()
+        self.notify()
 
     def add(self, topic: PinnedTopic, partition: int, offset: int, stop_at: int | None = None) -> None:
         fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, offset, self, stop_at)
@@ -107,7 +107,7 @@ class FetcherSet:
     def fail(self, error: Exception) -> None:
         """Make `take` raise `error` from now on."""
         self.error = error
-        self._notify()
+        self.notify()
 
     async def wait(self) -> None:
         """Wait until `take` may return a chunk. Raises Unavailable or Closed."""
@@ -121,9 +121,9 @@ class FetcherSet:
         self.connection.listeners.pop(self, None)
         for fetcher in self.fetchers.values():
             fetcher.closed = True
-        self._notify()
+        self.notify()
 
-    def _notify(self) -> None:
+    def notify(self) -> None:
         if self._wake is not None:
             self._wake.set()
 
@@ -166,6 +166,7 @@ class Reader:
         self._slices: Iterator[Iterator[Received]] = iter(())
         self._stop_at: dict[int, int] = {}
         self._closed = False
+        self._stopped = False
 
     @property
     def skipped_records(self) -> int:
@@ -187,6 +188,15 @@ class Reader:
         fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
         for partition, offset in positions.items():
             fetching.add(self._topic, partition, offset, self._stop_at.get(partition))
+
+    def stop(self) -> None:
+        """End iteration after the current message. Safe to call from a signal handler or any thread.
+
+        A subscription with auto-commit commits that message as the loop ends. A stopped reader cannot restart.
+        """
+        self._stopped = True
+        if self._fetching is not None:
+            self._connection.timers.call_threadsafe(self._fetching.notify)
 
     async def aclose(self) -> None:
         """Stop fetching."""
@@ -214,8 +224,9 @@ class Reader:
         return self
 
     async def __anext__(self) -> Received:
-        for message in self._current:
-            return message
+        if not self._stopped and not self._connection.closed:
+            for message in self._current:
+                return message
         while True:
             await self._next_slice()
             for message in self._current:
@@ -233,10 +244,13 @@ class Reader:
     async def _next_slice(self) -> None:
         """Wait for more fetched messages and put them in `_current`. Raises StopAsyncIteration at the end."""
         if self._fetching is None:
+            if self._stopped:
+                raise StopAsyncIteration
             await self.start()
             assert self._fetching is not None, "started"
         await checkpoint()
-        while not self._closed:
+        while not self._closed and not self._stopped:
+            self._connection.check_usable()
             for messages in self._slices:
                 self._current = messages
                 return

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.dead_letter import check_dead_letter, warn_if_missing
+from plait.client.durations import Duration
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.reader import Position, encode_position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
@@ -51,6 +52,7 @@ class SharedConsumer(Consumer):
         lease_ms: int,
         auto_extend: bool,
         prefetch_bytes: int = PREFETCH_BYTES,
+        idle_timeout_s: Duration | None = None,
     ) -> None:
         def attach() -> Attachment:
             attachment = Attachment(
@@ -59,7 +61,7 @@ class SharedConsumer(Consumer):
             attachment.subscribe_request = request
             return attachment
 
-        super().__init__(attach, prefetch, partitions)
+        super().__init__(attach, prefetch, partitions, idle_timeout_s)
         self._connection = connection
         self._subscribe_request = request
 
@@ -100,6 +102,7 @@ class SubscriptionAdmin:
         prefetch_bytes: int = PREFETCH_BYTES,
         lease_s: float | None = None,
         auto_extend: bool = True,
+        idle_timeout_s: Duration | None = None,
         **options: Unpack[SharedOptions],
     ) -> SharedConsumer:
         check_prefetch(prefetch)
@@ -107,7 +110,15 @@ class SubscriptionAdmin:
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
         request = Subscribe(0, self.name, name, _settings(from_, options))
         return SharedConsumer(
-            self._connection, self.name, self.partitions, request, prefetch, lease_ms, auto_extend, prefetch_bytes
+            self._connection,
+            self.name,
+            self.partitions,
+            request,
+            prefetch,
+            lease_ms,
+            auto_extend,
+            prefetch_bytes,
+            idle_timeout_s,
         )
 
     async def create_subscription(

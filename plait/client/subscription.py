@@ -175,9 +175,10 @@ class Subscription(Reader):
         return self
 
     async def __anext__(self) -> Received:
-        for message in self._current:
-            self._last_message = message
-            return message
+        if not self._stopped and not self._connection.closed:
+            for message in self._current:
+                self._last_message = message
+                return message
         while True:
             await self._next_slice()
             for message in self._current:
@@ -222,7 +223,12 @@ class Subscription(Reader):
 
     async def _next_slice(self) -> None:
         self._mark_processed()  # requesting the next message marks earlier ones as processed
-        await super()._next_slice()
+        try:
+            await super()._next_slice()
+        except StopAsyncIteration:
+            if self._stopped and self.auto_commits and not self._closed:
+                await self._commit_on_close(with_current=False)
+            raise
 
     def _chunk_taken(self, chunk: Chunk) -> None:
         self._mark_processed()

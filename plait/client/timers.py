@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import heapq
+from collections import deque
 from collections.abc import Callable
 
 import anyio
+
+from plait.client.event_loop import EventLoop
 
 
 class Timers:
     """A heap of scheduled callbacks. Timers cannot be cancelled, so callbacks must tolerate stale calls."""
 
-    def __init__(self) -> None:
+    def __init__(self, loop: EventLoop) -> None:
+        self._loop = loop
+        self._external: deque[Callable[[], None]] = deque()
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self._wake: anyio.Event | None = None
@@ -26,9 +31,20 @@ class Timers:
     def call_later(self, delay_s: float, call: Callable[[], None]) -> None:
         self.call_at(anyio.current_time() + delay_s, call)
 
+    def call_threadsafe(self, call: Callable[[], None]) -> None:
+        """Call `call()` soon in the timer task. Safe in any thread and in a signal handler."""
+        self._external.append(call)
+        self._loop.call_soon(self._notify)
+
+    def _notify(self) -> None:
+        if self._wake is not None:
+            self._wake.set()
+
     async def run(self) -> None:
         """Run due callbacks until cancelled."""
         while True:
+            while self._external:
+                self._external.popleft()()
             now_s = anyio.current_time()
             while self._heap and self._heap[0][0] <= now_s:
                 heapq.heappop(self._heap)[2]()

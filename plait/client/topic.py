@@ -7,6 +7,7 @@ from typing import Any, Literal, Unpack, overload
 
 from plait.client.consumer import PREFETCH_RECORDS
 from plait.client.destination import Destination
+from plait.client.durations import Duration
 from plait.client.flow import PREFETCH_BYTES
 from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
 from plait.client.reader import Position, Reader
@@ -30,6 +31,7 @@ class Topic(Destination, SubscriptionAdmin):
         prefetch_bytes: int = PREFETCH_BYTES,
         lease_s: float | None = None,
         auto_extend: bool = True,
+        idle_timeout_s: Duration | None = None,
         **options: Unpack[SharedOptions],
     ) -> SharedConsumer: ...
 

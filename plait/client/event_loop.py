@@ -1,0 +1,55 @@
+"""A handle on the asyncio or trio event loop that a client runs on."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+import anyio
+
+
+def on_asyncio() -> bool:
+    """Return whether the calling task runs on asyncio and not on trio."""
+    return anyio.get_cancelled_exc_class() is asyncio.CancelledError
+
+
+class EventLoop:
+    """The event loop on which this object was created."""
+
+    def __init__(self) -> None:
+        self._current: Callable[[], Any] = (
+            asyncio.get_running_loop if on_asyncio() else import_module("trio.lowlevel").current_trio_token
+        )
+        self._loop = self._current()
+        self._call_soon = self._loop.call_soon_threadsafe if on_asyncio() else self._loop.run_sync_soon
+        self._pid = os.getpid()
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this process is a forked child of the one that runs the loop."""
+        return self._pid != os.getpid()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on this loop."""
+        try:
+            return self._current() is self._loop and not self.inherited
+        except RuntimeError:
+            return False
+
+    @property
+    def is_running(self) -> bool:
+        """False for an asyncio loop that is stopped. A trio loop cannot end before its clients."""
+        return not self.inherited and (
+            not isinstance(self._loop, asyncio.AbstractEventLoop) or self._loop.is_running()
+        )
+
+    def call_soon(self, call: Callable[[], None]) -> None:
+        """Schedule `call` from any thread or signal handler. Does nothing once the loop has ended."""
+        if not self.inherited:
+            with suppress(RuntimeError):
+                self._call_soon(call)
