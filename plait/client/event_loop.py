@@ -24,7 +24,7 @@ class EventLoop:
         self._current: Callable[[], Any] = (
             asyncio.get_running_loop if on_asyncio() else import_module("trio.lowlevel").current_trio_token
         )
-        self._loop = self._current()
+        self._loop: Any = self._current()
         self._call_soon = self._loop.call_soon_threadsafe if on_asyncio() else self._loop.run_sync_soon
         self._pid = os.getpid()
 
