@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from gateways.native import browse, transactions
+from gateways.native import browse, receive, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.fetch import Fetch
 from gateways.native.queue_admin import QUEUE_ADMIN_HANDLERS
@@ -17,7 +17,7 @@ from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, UnsupportedVersion
 from plait.wire.filters import filter_from
-from plait.wire.kinds import FEATURE_SEEN
+from plait.wire.kinds import FEATURE_RECEIVE, FEATURE_SEEN
 from plait.wire.pinning import FEATURE_PINNED, parse_pinned
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
 from replication.runtime.actor import Promise
@@ -48,6 +48,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             messages.FEATURE_SEEK,
             messages.FEATURE_ID,
             messages.FEATURE_FLOW,
+            FEATURE_RECEIVE,
         ],
     }
     if request.options.get(messages.OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
@@ -331,6 +332,7 @@ HANDLERS: dict[int, Handler] = {
     messages.GROUPS: groups,
     messages.DESCRIBE_GROUP: describe_group,
     **browse.HANDLERS,
+    **receive.HANDLERS,
     **transactions.HANDLERS,
     messages.CHANGE: change,
     **topic_subscriptions.HANDLERS,

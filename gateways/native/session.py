@@ -49,7 +49,6 @@ class Session:
     """Protocol state of one connection. `client` identifies the connection to the broker's admission control."""
 
     __slots__ = (
-        "_client",
         "_driver",
         "_finishing",
         "_frames",
@@ -59,6 +58,7 @@ class Session:
         "_pending",
         "broker",
         "bytes_received",
+        "client",
         "closed",
         "closing",
         "consumers",
@@ -119,7 +119,7 @@ class Session:
         self.publishing = PublishPipeline(self, client)
         self.fetch_budget = FetchBudget(self)
         self.consumers = SessionConsumers(self, client, self.max_frame_bytes)
-        self._client = client
+        self.client = client
         self._driver = driver
         self._handlers = handlers
         self._frames = FrameReader(self.max_frame_bytes)
@@ -192,9 +192,9 @@ class Session:
         self.has_requests = False
         self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
         if self.publishing.pending:
-            self.broker.publisher.client_gone(self._client)
+            self.broker.publisher.client_gone(self.client)
         if self._has_queues:
-            self.broker.exclusives.end(self._client)
+            self.broker.exclusives.end(self.client)
         self.publishing.abandon()
         self.consumers.detach_all()
         pending, self._pending = self._pending, {}
@@ -299,7 +299,7 @@ class Session:
     def register_owner(self) -> str:
         """Register the connection as an owner of exclusive queues, and return its cluster-wide id."""
         self._has_queues = True
-        return self.broker.exclusives.begin(self._client)
+        return self.broker.exclusives.begin(self.client)
 
     def _process_requests(self) -> None:
         limits = self.limits

@@ -6,6 +6,7 @@ from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
 from node.broker.facade import Broker
+from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import (
     ClusterStatus,
     GroupInfo,
@@ -67,6 +68,8 @@ __all__ = [
     "Position",
     "ProducerEpoch",
     "Published",
+    "ReceiveOptions",
+    "ReceivedRecords",
     "RedriveProgress",
     "RedriveSpec",
     "ReplicaLag",

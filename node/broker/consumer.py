@@ -33,6 +33,27 @@ ProxyFactory = Callable[[int, int, int], ConsumerProxy]
 """Creates a proxy from (partition number, Raft group, partition count)."""
 
 
+def settle_command(
+    subscription: str, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
+) -> list[Any]:
+    """Build the partition command for an action of `Attachment.settle`. Raises SettingInvalid."""
+    encoded = [list(item) for item in items]
+    match action:
+        case "ack":
+            return [Command.ACK.value, subscription, encoded]
+        case "release":
+            return [Command.RELEASE.value, subscription, encoded]
+        case "return":
+            return [Command.RETURN.value, subscription, encoded, span_ms]
+        case "reject":
+            return [Command.REJECT.value, subscription, encoded]
+    if span_ms > LEASE_MS_MAX:
+        raise SettingInvalid(
+            f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
+        )
+    return [Command.EXTEND.value, subscription, encoded, span_ms]
+
+
 class Attachment:
     """One consumer, attached to all partitions of a queue or shared subscription."""
 
@@ -85,27 +106,17 @@ class Attachment:
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
-        command: list[Any]
-        if action == "extend" and span_ms > LEASE_MS_MAX:
-            error = f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
-            return rejected(SettingInvalid(error))
+        if action == "release" and (
+            self._attachments.catalogue.features < ACCOUNTING_FEATURE or self._claims_uncounted
+        ):
+            action = "return"
+        try:
+            command = settle_command(self._subscription, action, span_ms, items)
+        except PlaitError as error:
+            return rejected(error)
         if self._suspect is not None and action != "extend":
             for lease_id, _, _ in items:
                 self._end_isolation((partition, lease_id))
-        encoded = [list(item) for item in items]
-        match action:
-            case "ack":
-                command = [Command.ACK.value, self._subscription, encoded]
-            case "release" if (
-                self._attachments.catalogue.features >= ACCOUNTING_FEATURE and not self._claims_uncounted
-            ):
-                command = [Command.RELEASE.value, self._subscription, encoded]
-            case "return" | "release":
-                command = [Command.RETURN.value, self._subscription, encoded, span_ms]
-            case "reject":
-                command = [Command.REJECT.value, self._subscription, encoded]
-            case _:
-                command = [Command.EXTEND.value, self._subscription, encoded, span_ms]
         return self._rpc.call(self._proxies[partition].group, SettleLeasesRpc(command))
 
     def claim(

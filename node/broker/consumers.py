@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
@@ -90,10 +91,7 @@ class ConsumerService:
         on_closed: Callable[[PlaitError], None],
     ) -> Promise[Attachment]:
         try:
-            _check_lease(options.lease_ms)
-            topic = self._resolver.find(name, kind="queue" if subscription == QUEUE_SUBSCRIPTION else "")
-            shared = self._shared.find(topic, subscription) if subscription != QUEUE_SUBSCRIPTION else None
-            self._check_options(topic, options)
+            topic, shared = self.find_source(name, subscription, options)
         except PlaitError as error:
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
@@ -123,6 +121,16 @@ class ConsumerService:
             )
         return spawn_request(self._tasks, "attach", attachment.attach(topic.groups))
 
+    def find_source(
+        self, name: str, subscription: str, options: ConsumerOptions
+    ) -> tuple[Topic, Subscription | None]:
+        """Look up a queue or shared subscription, and check that it allows such a consumer. Raises PlaitError."""
+        _check_lease(options.lease_ms)
+        topic = self._resolver.find(name, kind="queue" if subscription == QUEUE_SUBSCRIPTION else "")
+        shared = self._shared.find(topic, subscription) if subscription != QUEUE_SUBSCRIPTION else None
+        self._check_options(topic, options)
+        return topic, shared
+
     def _check_options(self, topic: Topic, options: ConsumerOptions) -> None:
         """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
         if options.priority or options.exclusive:
@@ -141,5 +149,5 @@ class ConsumerService:
 def _check_lease(lease_ms: int) -> None:
     if lease_ms and not LEASE_MS_MIN <= lease_ms <= LEASE_MS_MAX:
         raise SettingInvalid(
-            f"a lease lasts from {LEASE_MS_MIN:,} to {LEASE_MS_MAX:,} ms, not {lease_ms:,}; nothing was attached"
+            f"a lease lasts from {LEASE_MS_MIN:,} to {LEASE_MS_MAX:,} ms, not {lease_ms:,}; nothing was done"
         )

@@ -12,6 +12,7 @@ from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
 from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
+from node.broker.receiver import Receiver
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.transactions import BrokerTransactions
@@ -64,6 +65,7 @@ class Broker:
         self.consumers = ConsumerService(
             metadata, resolver, rpc, tasks, consumer_router, attachments, self.subscriptions, exclusives
         )
+        self.receiver = Receiver(metadata, resolver, rpc, tasks, clock, self.consumers)
         self.offsets = CommittedOffsets(metadata, resolver, rpc, tasks)
         self.groups = ConsumerGroups(metadata, resolver, rpc, tasks)
         self.transactions = BrokerTransactions(metadata, resolver, rpc, tasks)

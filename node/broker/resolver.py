@@ -59,9 +59,14 @@ class NameResolver:
         """Call `request`. If a name is unknown, bring the local catalogue up to date and call it once more."""
         promise = request()
         if isinstance(promise.error, TopicMissing | SubscriptionMissing):
-            return spawn_request(self._tasks, "retry", self._retry(request))
+            caller: Promise[None] = Promise()
+            retried = spawn_request(self._tasks, "retry", self._retry(request, caller))
+            retried.when_abandoned(caller.abandon)
+            return retried
         return promise
 
-    async def _retry(self, request: Callable[[], Promise[T]]) -> T:
+    async def _retry(self, request: Callable[[], Promise[T]], caller: Promise[None]) -> T:
         await self._metadata.read_barrier()
-        return await request().wait()
+        promise = request()
+        caller.when_abandoned(promise.abandon)
+        return await promise.wait()

@@ -10,6 +10,7 @@ reads it and no snapshot contains it. `known_since` reports how far back it is c
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Container
 from typing import Any, NamedTuple
 
 from node.delivery.record_state import REASONS, UNDELIVERED, RecordState
@@ -147,6 +148,13 @@ class History:
             if first <= offset <= last:
                 found.append(Event(at_ms, ACKED, first, last, state))
         return sorted((each for each in found if each.at_ms >= now_ms - HISTORY_MS), key=lambda each: each.at_ms)
+
+    def ranges_of(self, kinds: Container[int], lease_ids: Container[int]) -> list[tuple[int, int]]:
+        """Return the offset ranges that had one of the given events while held under one of the given leases."""
+        events = [(each.first, each.last, each.state) for each in self._others if each.kind in kinds]
+        if ACKED in kinds:
+            events += [(first, last, state) for _, first, last, state, _ in self._acked]
+        return [(first, last) for first, last, state in events if state.lease_id in lease_ids]
 
     def known_since(self, now_ms: int) -> tuple[int, int]:
         """Return the log times from which the history is complete: (for acks, for all other events)."""

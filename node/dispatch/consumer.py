@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from node.delivery.lease_owners import connection_of
 from node.dispatch.poison_isolation import Isolation
 from plait.wire.batch import RecordRun
 from plait.wire.errors import PlaitError
@@ -47,7 +48,7 @@ class Consumer:
     """One consumer of one subscription, at one partition."""
 
     consumer_id: str
-    """An id of the form `node.incarnation.number`, never reused."""
+    """The lease owner's id (node/delivery/lease_owners.py)."""
     subscription: str
     prefetch: int
     """Maximum unacknowledged records."""
@@ -65,9 +66,9 @@ class Consumer:
     isolation: Isolation = field(default_factory=Isolation)
 
     @property
-    def rank(self) -> tuple[int, int, list[int]]:
+    def rank(self) -> tuple[int, int, tuple[int, ...]]:
         """Sort key for choosing the single active consumer: highest priority first, then oldest."""
-        return -self.options.priority, self.options.since_ms, [int(part) for part in self.consumer_id.split(".")]
+        return -self.options.priority, self.options.since_ms, connection_of(self.consumer_id)
 
 
 Delivered = tuple[int, int]

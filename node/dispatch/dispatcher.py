@@ -166,6 +166,14 @@ class Dispatcher:
     def ids(self) -> list[str]:
         return [consumer_id for pool in self._pools.values() for consumer_id in pool.consumers]
 
+    def available(self, subscription: str, proposed_next: int) -> int:
+        """Return how many records of a subscription that has a consumer could be assigned now."""
+        return self._pools[subscription].selector.available(proposed_next)
+
+    def is_reading_for(self, consumer_id: str) -> bool:
+        """Return whether records leased to a consumer are still waiting to be read from disk."""
+        return any(delivery.consumer_id == consumer_id for delivery in self._pending)
+
     def clear_cache(self) -> None:
         """Free the cached batches, unless a delivery is pending."""
         if not self._pending:

@@ -10,6 +10,7 @@ from functools import partial
 
 from cluster.admission.rates import TokenBucket
 from cluster.model.topic_settings import QueueSettings, Settings
+from node.delivery.lease_owners import is_connection
 from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.soft_leases import SoftLease
@@ -75,7 +76,13 @@ class DeliveryPolicy:
             )
             for grant in grants
         ]
-        return ([], chosen) if softly else ([_lease_command(dispatcher, each) for each in chosen], [])
+        commands, soft = [], []
+        for lease in chosen:
+            if softly and is_connection(lease.grant.consumer.consumer_id):  # a receipt must survive this leader
+                soft.append(lease)
+            else:
+                commands.append(_lease_command(dispatcher, lease))
+        return commands, soft
 
     def deliver_soft_leases(self, dispatcher: Dispatcher, check_id: int, *, leads: bool) -> list[QueuedCommand]:
         """Deliver the in-memory leases that waited for this node to confirm that it is still the leader.

@@ -39,6 +39,7 @@ from node.partition.movers import Movers
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.publish import Publish, PublishHandler, eviction_command
 from node.partition.queue_lifecycle import QueueLifecycle
+from node.partition.receive import CancelReceive, Receive, ReceiveHandler
 from node.partition.retention import Retention
 from node.partition.settings_barrier import configure_commands
 from node.partition.subscription_sync import SubscriptionSync
@@ -100,6 +101,9 @@ class PartitionLeader:
             lambda: len(replica.topic.groups),
             self._request_housekeeping,
         )
+        self._receives = ReceiveHandler(
+            state, dispatcher, replica.policy, replica.lifecycle, self.proposals, replica.schedule_turn
+        )
 
     def start(self, now_ns: int) -> None:
         """Reset the replica's leader-side state, start its background tasks and queue the first commands."""
@@ -133,7 +137,9 @@ class PartitionLeader:
         self._publishes.log_time_ms = self._replica.log_time_ms(now_ns)
         for message in messages:
             self._handle_message(message, now_ns)
+        self._receives.offer_credit()
         self._grant()
+        self._receives.respond(self._publishes.log_time_ms)
         if self.proposals.flush(self._replica.group) and self._dispatcher.budget_exhausted:
             self._replica.schedule_turn()
         self.set_alarm(now_ns)
@@ -169,6 +175,12 @@ class PartitionLeader:
                 self._replica.when_confirmed(message, lambda: self._fetches.locate(message))
             case Attach():
                 self._attach(message)
+            case Receive():
+                self._receives.receive(message, self._publishes.log_time_ms)
+                if self._state.topic_subscriptions:
+                    self._replica.subscription_sync.poll()
+            case CancelReceive():
+                self._receives.cancel(message)
             case Detach():
                 self._detach(message.consumers)
             case ConsumersGone():
@@ -341,7 +353,7 @@ class PartitionLeader:
             self._policy.next_ns if self._dispatcher else None,
         ]
         log_times = [self._lifecycle.next_ms(), self._dispatcher.soft.due_ms, self._dispatcher.retry_ms]
-        log_times += self._expiry.deadlines_ms()
+        log_times += [*self._expiry.deadlines_ms(), self._receives.next_ms]
         clock = self._replica.log_clock
         deadlines += [clock.monotonic_ns_at(due_ms) + NS_PER_MS for due_ms in log_times if due_ms is not None]
         self._replica.advance_alarm(deadlines, now_ns)

@@ -7,6 +7,7 @@ from itertools import chain
 from typing import Any
 
 from cluster.model.features import ACCOUNTING_FEATURE
+from node.delivery.lease_owners import connection_of, is_connection
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
 from node.dispatch.dispatcher import Dispatcher
@@ -54,9 +55,13 @@ class LeaseExpiry:
     def due_command(self, log_time_ms: int) -> list[Any]:
         """Build the DUE command, which processes elapsed deadlines. A lease timeout does not count towards the
         delivery limit if its consumer is not attached to this leader, and so could not extend the lease.
+        An anonymous owner can extend its lease without being attached.
         """
         timeouts = (shared.first_timeout(log_time_ms) for shared in self._state.shared.values())
-        detached = any(each is not None and self._dispatcher.find(each.consumer) is None for each in timeouts)
+        detached = any(
+            each is not None and is_connection(each.consumer) and self._dispatcher.find(each.consumer) is None
+            for each in timeouts
+        )
         return self._with_loss([Command.DUE], EXCUSED if detached else CRASHED)
 
     def release_commands(self, consumers: list[str], loss: Loss) -> list[list[Any]]:
@@ -75,7 +80,7 @@ class LeaseExpiry:
         incarnation_of = self._context.leader_hints.min_live_incarnation
 
         def stale_nodes(consumers: Iterable[str]) -> set[int]:
-            owners = {tuple(int(part) for part in consumer.split(".")[:2]) for consumer in consumers}
+            owners = {connection_of(consumer)[:2] for consumer in consumers if is_connection(consumer)}
             return {node for node, incarnation in owners if incarnation < incarnation_of(node)}
 
         stale = stale_nodes(chain(self._state.usage.consumers, self._dispatcher.soft.holders()))

@@ -16,6 +16,7 @@ import structlog
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings
+from node.delivery.lease_owners import is_connection
 from node.dispatch.consumer import Consumer
 from node.partition.context import PartitionContext
 from node.records.entries import Command
@@ -122,6 +123,14 @@ class QueueLifecycle:
         self.expect(consumer)
         return [Command.ATTACH, name, exclusive]
 
+    def refusal(self) -> PlaitError | None:
+        """Return the error for a receive request if the queue has expired or has an exclusive consumer."""
+        if self._state.usage.expired:
+            return self._refusal(QUEUE_EXPIRED)
+        if self._state.usage.exclusive or any(each.options.exclusive for each in self._attaching.values()):
+            return self._refusal(HAS_EXCLUSIVE)
+        return None
+
     def expect(self, consumer: Consumer) -> None:
         """Mark a consumer as attaching until `finish_attach` or `leave` is called."""
         self._attaching[consumer.consumer_id] = consumer
@@ -130,7 +139,11 @@ class QueueLifecycle:
         """Build commands that register attached consumers after auto-delete or expiry has been enabled."""
         if not self.tracks_consumers:
             return []
-        return [[Command.ATTACH, name, False] for name in attached if name not in self._state.usage.consumers]
+        return [
+            [Command.ATTACH, name, False]
+            for name in filter(is_connection, attached)
+            if name not in self._state.usage.consumers
+        ]
 
     def finish_attach(self, consumer: Consumer, result: Any) -> PlaitError | None:
         """Handle the result of an attach command. Return an error if the consumer must be rejected."""
@@ -197,14 +210,14 @@ class QueueLifecycle:
         """Return the UNUSED command that records the queue's idle time, if it is due.
 
         If a consumer is still attached, its node was wrongly declared dead; return a command that registers it
-        again.
+        again. A waiting receive request only resets the idle time.
         """
         due_ms = self.next_ms()
         if due_ms is None or due_ms > log_time_ms:
             return None
         self._idle_check_in_flight = True
         for name in attached():
-            return [Command.ATTACH, name, False]
+            return [Command.ATTACH, name, False] if is_connection(name) else [Command.TOUCH]
         counted_ms = self._state.usage.counted_ms
         if self._has_dead_letter_queue and (self._drained_ms != counted_ms or self._state.outbox):
             name = f"{self._topic.name}/last-letters"

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from node.rpc import browse, groups, partition, transactions
+from node.rpc import browse, groups, partition, receive, transactions
 from node.rpc.base import Rpc
 
 _TYPES: tuple[type[Rpc[Any]], ...] = (
@@ -36,6 +36,9 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     transactions.StageOffsetsRpc,
     transactions.TransactionalCommandRpc,
     transactions.TransactionMarkerRpc,
+    receive.ReceiveRpc,
+    receive.CancelReceiveRpc,
+    receive.SettleReceivedRpc,
 )
 RPC_TYPES = {rpc.KIND: rpc for rpc in _TYPES}
 """RPC types by wire number. Never reuse a number; 0, 100 and 101 are taken by node/routing/rpc_server.py."""

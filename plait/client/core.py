@@ -12,6 +12,7 @@ from typing import Generic, TypeVar
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.frames import FrameReader, encode_frame
+from plait.wire.kinds import RECEIVE
 from plait.wire.messages import (
     FETCH,
     HEARTBEAT,
@@ -89,7 +90,7 @@ class ConnectionCore(Generic[T]):
         request.correlation = self._correlation
         self._send(request, payload)
         self._pending[request.correlation] = token
-        if request.KIND in (FETCH, HEARTBEAT, FETCH_MATCHING, POSITION):
+        if request.KIND in (FETCH, HEARTBEAT, FETCH_MATCHING, POSITION, RECEIVE):
             self._long_polls[request.correlation] = None
 
     def outgoing(self) -> bytes | None:

@@ -13,6 +13,7 @@ from plait.client.destination import Destination
 from plait.client.durations import Duration
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.queue_admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
+from plait.client.receive import Receivable
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +25,7 @@ class Backlog:
     leased: int
 
 
-class Queue(Destination, Browsable):
+class Queue(Destination, Browsable, Receivable):
     """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
 
     arranged = True

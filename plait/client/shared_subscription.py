@@ -11,6 +11,7 @@ from plait.client.dead_letter import check_dead_letter, warn_if_missing
 from plait.client.durations import Duration
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.reader import Position, encode_position
+from plait.client.receive import Receivable
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
 from plait.wire.messages import Described, Empty, Listed, Positions, Subscriptions
@@ -75,8 +76,8 @@ class SharedConsumer(Consumer):
         await super().start()
 
 
-class SharedSubscription(Browsable):
-    """A handle for inspecting a shared subscription, returned by `Topic.shared_subscription`."""
+class SharedSubscription(Browsable, Receivable):
+    """A handle for inspecting or receiving from a shared subscription, returned by `Topic.shared_subscription`."""
 
     def __init__(self, connection: Connection, topic: str, partitions: int, name: str) -> None:
         self.name = topic

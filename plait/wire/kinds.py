@@ -40,6 +40,9 @@ PURGE = 56
 REDRIVE = 57
 REDRIVES = 58
 CHANGE = 60
+RECEIVE = 80
+CANCEL_RECEIVE = 81
+SETTLE_RECEIVED = 82
 
 VERSION_MIN = 1
 """Oldest supported protocol version."""
@@ -60,6 +63,8 @@ FEATURE_SEEN = "seen"
 """Broker feature: prefetched but unread messages do not count as delivered (CANCEL `seen`, CONSUME `probe`)."""
 FEATURE_SEEK = "seek"
 """Broker feature: readers can watch for offset resets (POSITION), and commits from before a reset are rejected."""
+FEATURE_RECEIVE = "receive"
+"""Broker feature: RECEIVE leases messages without a consumer."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

@@ -170,24 +170,23 @@ def consumer_gone(tag: int, error: PlaitError) -> list[Buffer]:
 
 def deliver(tag: int, partition: int, runs: Sequence[Leased]) -> list[Buffer]:
     """Encode a DELIVER frame from at most DELIVER_RUNS_MAX ranges of leased records, without copying them."""
-    rows = []
-    bodies = []
-    for leased in runs:
-        run = leased.run
-        rows.append(
-            [
-                leased.lease_id,
-                run.base_offset,
-                run.base_timestamp_ms,
-                run.first_delta,
-                run.count,
-                leased.deliveries,
-                _APPEND_TIME if run.append_time else 0,
-                len(run.body),
-            ]
-        )
-        bodies.append(run.body)
-    return encode_frame([DELIVER, 0, tag, partition, rows], bodies)
+    return encode_frame([DELIVER, 0, tag, partition, list(map(run_row, runs))], [each.run.body for each in runs])
+
+
+def run_row(leased: Leased) -> list[int]:
+    """Encode the metadata of leased records. Their bytes go into the frame's payload."""
+    run = leased.run
+    flags = _APPEND_TIME if run.append_time else 0
+    return [
+        leased.lease_id,
+        run.base_offset,
+        run.base_timestamp_ms,
+        run.first_delta,
+        run.count,
+        leased.deliveries,
+        flags,
+        len(run.body),
+    ]
 
 
 def _sendable(message: str) -> str:
@@ -235,23 +234,27 @@ def _read_ok(head: Sequence[Any], payload: memoryview) -> Ok:
 _read_rows = tuples(_DELIVERED, DELIVER_RUNS_MAX, low=~I63_MAX)  # a timestamp may be negative
 
 
-def _read_deliver(head: Sequence[Any], payload: memoryview) -> Deliver:
+def read_runs(rows: Any, payload: memoryview) -> list[Delivered]:
+    """Decode the rows that `run_row` encoded. Raises ValueError."""
     runs = []
     at = 0
+    for lease_id, base, base_ms, first, count, deliveries, flags, length in _read_rows(rows):
+        if min(base, first, count, length) < 0:
+            raise ValueError("a run has a negative number")
+        run = RecordRun(base, base_ms, bool(flags & _APPEND_TIME), first, count, payload[at : at + length])
+        runs.append(Delivered(lease_id, deliveries, run))
+        at += length
+    if at != len(payload):
+        raise ValueError(f"its runs have {at} bytes, its payload {len(payload)}")
+    return runs
+
+
+def _read_deliver(head: Sequence[Any], payload: memoryview) -> Deliver:
     try:
         _, _, tag, partition, rows = head
-        for lease_id, base, base_ms, first, count, deliveries, flags, length in _read_rows(rows):
-            if min(base, first, count, length) < 0:
-                raise ValueError("a run has a negative number")
-            run = RecordRun(base, base_ms, bool(flags & _APPEND_TIME), first, count, payload[at : at + length])
-            runs.append(Delivered(lease_id, deliveries, run))
-            at += length
-        deliver = Deliver(_ID(tag), U31(partition), runs)
+        return Deliver(_ID(tag), U31(partition), read_runs(rows, payload))
     except ValueError as error:
         raise BadRequest(f"DELIVER: {error}") from None
-    if at != len(payload):
-        raise BadRequest(f"DELIVER: its runs have {at} bytes, its payload {len(payload)}")
-    return deliver
 
 
 # Typed results of OK responses

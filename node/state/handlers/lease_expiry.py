@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from node.delivery.lease_owners import connection_of
 from node.delivery.record_state import Loss
 from node.delivery.subscription import SharedSubscription
 from node.state.handlers.interface import State
@@ -66,8 +67,8 @@ def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
 
 def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
     """Return whether the consumer connected through `node` before that node restarted as `incarnation`."""
-    owner, owner_incarnation = (int(part) for part in consumer.split(".")[:2])
-    return owner == node and owner_incarnation < incarnation
+    connection = connection_of(consumer)
+    return bool(connection) and connection[0] == node and connection[1] < incarnation
 
 
 def _in_order(state: State) -> list[SharedSubscription]:

@@ -1,0 +1,50 @@
+"""Handlers for pull receive: RECEIVE, CANCEL_RECEIVE and SETTLE_RECEIVED."""
+
+from __future__ import annotations
+
+from gateways.native.session import Handler, Session
+from node.broker import ReceivedRecords, ReceiveOptions, Settled
+from plait.wire import Buffer, messages
+from plait.wire.receive import CancelReceive, Receive, SettleReceived, received
+
+
+def receive(session: Session, request: Receive, _: memoryview) -> None:
+    """Lease messages, long-polling if there are none. Raises LimitReached."""
+    session.check_long_poll("receive")
+    wait_ms = min(request.wait_ms, session.limits.fetch_wait_ms_max)
+    options = ReceiveOptions(
+        request.request_id, request.attempt, request.max_records, request.lease_ms, wait_ms, session.client
+    )
+
+    def encode(value: ReceivedRecords) -> list[Buffer]:
+        session.counters.records_delivered += sum(each.run.count for runs in value.runs.values() for each in runs)
+        return received(request.correlation, session.broker.cluster_id, value.topic_id, value.runs)
+
+    qualify = session.namespace.qualify
+    promise = session.broker.receiver.receive(qualify(request.name), qualify(request.subscription), options)
+    session.reply_with(request.correlation, promise, encode, long_poll=True)
+
+
+def cancel(session: Session, request: CancelReceive, _: memoryview) -> None:
+    promise = session.broker.receiver.cancel(session.namespace.qualify(request.name), request.request_id)
+    session.reply_empty(request.correlation, promise)
+
+
+def settle(session: Session, request: SettleReceived, _: memoryview) -> None:
+    def encode(value: Settled) -> list[Buffer]:
+        return messages.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
+
+    session.counters.settles += 1
+    promise = session.broker.receiver.settle(
+        session.namespace.qualify(request.name),
+        session.namespace.qualify(request.subscription),
+        (request.cluster_id, request.topic_id),
+        request.partition,
+        request.action,
+        request.span_ms,
+        request.ranges,
+    )
+    session.reply_with(request.correlation, promise, encode)
+
+
+HANDLERS: dict[int, Handler] = {Receive.KIND: receive, CancelReceive.KIND: cancel, SettleReceived.KIND: settle}

@@ -1,0 +1,265 @@
+"""Pull receive: leases that belong to no connection, and can be settled through any node.
+
+A single partition is long-polled directly. With several, a request first finds the partitions that have records,
+waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.topic_settings import QueueSettings
+from node.broker.consumer import settle_command
+from node.broker.consumers import ConsumerOptions, ConsumerService
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.delivery.lease_owners import anonymous_owner
+from node.delivery.subscription import Settled
+from node.dispatch.consumer import LeasedRun
+from node.metadata.service import Metadata
+from node.partition.receive import ReceiveResult, single_active_error
+from node.routing.rpc_client import NS_PER_MS, RpcClient
+from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
+from plait.wire.errors import BadRequest, NotFound, PlaitError
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Clock, Tasks
+
+RECEIVE_RECORDS_MAX = 500
+"""Maximum records per receive request, so that their metadata fits in a frame header."""
+RECEIVE_BYTES = 1 << 20
+"""A receive request takes no further record once it has this many bytes."""
+RETRY_MS = 10
+"""Pause before a request waits again, after another consumer took the records that woke it."""
+_LAST_ATTEMPT = 1 << 32
+
+
+@dataclass(frozen=True, slots=True)
+class ReceiveOptions:
+    """Options that a gateway passes to `Receiver.receive`."""
+
+    request_id: str
+    """Unique among all clients. A retry with the same id gets the same records, while they are still leased."""
+    attempt: int
+    """Higher for each retry. An attempt replaces earlier ones that are still waiting."""
+    max_records: int
+    lease_ms: int
+    """Lease duration, or 0 for the queue's default."""
+    wait_ms: int
+    client: str
+
+
+@dataclass(frozen=True, slots=True)
+class ReceivedRecords:
+    """The result of a receive request."""
+
+    topic_id: int
+    runs: dict[int, list[LeasedRun]]
+    """Leased records by partition. Empty if none arrived in time."""
+
+
+class Receiver:
+    """Leases and settles records without an attachment (`Broker.receiver`)."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        resolver: NameResolver,
+        rpc: RpcClient,
+        tasks: Tasks,
+        clock: Clock,
+        consumers: ConsumerService,
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._rpc = rpc
+        self._tasks = tasks
+        self._clock = clock
+        self._consumers = consumers
+
+    def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
+        """Lease records of a queue (subscription "") or shared subscription, waiting for the first.
+
+        If the promise is abandoned, the records are requeued without counting the delivery.
+        """
+
+        def start() -> Promise[ReceivedRecords]:
+            try:
+                check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+                consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
+                topic, _ = self._consumers.find_source(name, subscription, consumer)
+                if isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer:
+                    raise single_active_error(topic.name)
+            except PlaitError as error:
+                return rejected(error)
+            request = _Request(self._rpc, self._clock, topic, subscription, options)
+            promise = spawn_request(self._tasks, "receive", request.run())
+            promise.when_abandoned(request.abandon)
+            return promise
+
+        return self._resolver.retry_if_stale(start)
+
+    def cancel(self, name: str, request_id: str) -> Promise[None]:
+        """End all attempts of a request, and requeue its records without counting the delivery."""
+        return spawn_request(self._tasks, "cancel", self._cancel(name, anonymous_owner(request_id)))
+
+    def settle(
+        self,
+        name: str,
+        subscription: str,
+        source: tuple[str, int],
+        partition: int,
+        action: str,
+        span_ms: int,
+        items: Sequence[tuple[int, int, int]],
+    ) -> Promise[Settled]:
+        """Settle received records like `Attachment.settle`. Repeating a recent settlement succeeds.
+
+        `source` is the (cluster id, topic id) that the records came from. Rejects with BadRequest if that is not
+        `name`, since every topic issues the same lease ids.
+        """
+
+        async def settle() -> Settled:
+            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            command = settle_command(subscription, action, span_ms, items)
+            topic = await self._resolver.find_or_refresh(name)
+            if topic.topic_id != source[1] or partition >= len(topic.groups):
+                await self._metadata.read_barrier()
+                topic = self._resolver.find(name)
+            if source != (self._metadata.cluster_id, topic.topic_id):
+                raise BadRequest(
+                    f"the receipt is not from {topic.name}, but from another queue, topic or cluster, or from a "
+                    "deleted one with this name; nothing was settled"
+                )
+            if not 0 <= partition < len(topic.groups):
+                raise NotFound(f"there is no partition {partition}; nothing was settled")
+            settled: Promise[Settled] = self._rpc.call(topic.groups[partition], SettleReceivedRpc(command))
+            return await settled.wait()
+
+        return spawn_request(self._tasks, "settle", settle())
+
+    async def _cancel(self, name: str, owner: str) -> None:
+        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        topic = await self._resolver.find_or_refresh(name)
+        for call in [self._rpc.call(group, CancelReceiveRpc(owner, _LAST_ATTEMPT)) for group in topic.groups]:
+            await call.wait()
+
+
+class _Request:
+    """One attempt of a receive request, across the partitions of its topic."""
+
+    def __init__(
+        self, rpc: RpcClient, clock: Clock, topic: Topic, subscription: str, options: ReceiveOptions
+    ) -> None:
+        self._rpc = rpc
+        self._clock = clock
+        self._topic = topic
+        self._subscription = subscription
+        self._options = options
+        self._owner = anonymous_owner(options.request_id)
+        self._deadline_ns = clock.monotonic_ns() + options.wait_ms * NS_PER_MS
+        self._runs: dict[int, list[LeasedRun]] = {}
+        self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
+        self._asked: dict[int, None] = {}  # partitions that were asked to lease
+        self._abandoned = False
+
+    async def run(self) -> ReceivedRecords:
+        try:
+            if len(self._topic.groups) == 1:
+                await self._lease(0, self._options.wait_ms)
+            else:
+                await self._lease_from(await self._find_available(0))
+                while not self._runs and (left_ns := self._deadline_ns - self._clock.monotonic_ns()) > 0:
+                    available = await self._find_available(-(-left_ns // NS_PER_MS))
+                    await self._lease_from(available)
+                    if available and not self._runs:
+                        await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+        finally:
+            self._abandon_calls()
+        return ReceivedRecords(self._topic.topic_id, self._runs)
+
+    def abandon(self) -> None:
+        """Stop waiting, and requeue the records, including any that are on their way to this node."""
+        self._abandoned = True
+        self._abandon_calls()
+        for call in list(self._calls.values()):
+            call.reject(_abandoned_error())
+        for partition in {**self._asked, **self._runs}:
+            self._give_back(partition)
+
+    async def _find_available(self, wait_ms: int) -> list[int]:
+        """Return the partitions that have records. With a wait, return as soon as one has.
+
+        Also collects the records that earlier attempts leased.
+        """
+        count = len(self._topic.groups)
+        start = zlib.crc32(self._owner.encode())  # spreads requests over the partitions
+        calls = {
+            number % count: self._call(number % count, 0, RECEIVE_BYTES, wait_ms)
+            for number in range(start, start + count)
+        }
+        if wait_ms:
+            first: Promise[None] = Promise()
+            for call in calls.values():
+                call.then(lambda _: first.resolve(None))
+            await first.wait()
+            calls = {partition: call for partition, call in calls.items() if call.done}
+            self._abandon_calls()
+        results = {partition: await call.wait() for partition, call in calls.items()}
+        self._runs.update((partition, result.runs) for partition, result in results.items() if result.runs)
+        return [] if self._runs else [partition for partition, result in results.items() if result.available]
+
+    async def _lease_from(self, partitions: list[int]) -> None:
+        for partition in partitions:
+            if not self._runs:
+                await self._lease(partition, 0)
+            elif min(self._room()) > 0 and not any(map(_has_suspect, self._runs.values())):
+                with suppress(PlaitError):  # the caller still gets the records of the other partitions
+                    await self._lease(partition, 0)
+                    if not _has_suspect(self._runs.get(partition, ())):
+                        continue
+                self._runs.pop(partition, None)  # a suspected poison message must be received alone
+                self._give_back(partition)
+
+    async def _lease(self, partition: int, wait_ms: int) -> None:
+        self._asked[partition] = None
+        result = await self._call(partition, *self._room(), wait_ms).wait()
+        if result.runs:
+            self._runs[partition] = result.runs
+
+    def _room(self) -> tuple[int, int]:
+        """Return how many more (records, bytes) the request may lease."""
+        runs = [leased.run for each in self._runs.values() for leased in each]
+        return (
+            min(self._options.max_records, RECEIVE_RECORDS_MAX) - sum(run.count for run in runs),
+            RECEIVE_BYTES - sum(len(run.body) for run in runs),
+        )
+
+    def _call(self, partition: int, max_records: int, max_bytes: int, wait_ms: int) -> Promise[ReceiveResult]:
+        if self._abandoned:
+            raise _abandoned_error()
+        options = self._options
+        request = ReceiveRpc(
+            self._subscription, self._owner, options.attempt, max_records, max_bytes, options.lease_ms, wait_ms
+        )
+        call = self._calls[partition] = self._rpc.call(self._topic.groups[partition], request)
+        return call
+
+    def _abandon_calls(self) -> None:
+        for call in list(self._calls.values()):
+            call.abandon()
+
+    def _give_back(self, partition: int) -> None:
+        self._rpc.call(self._topic.groups[partition], CancelReceiveRpc(self._owner, self._options.attempt))
+
+
+def _has_suspect(runs: Sequence[LeasedRun]) -> bool:
+    return any(leased.isolation_ms for leased in runs)
+
+
+def _abandoned_error() -> PlaitError:
+    return BadRequest("the caller of this receive request has left")

@@ -1,0 +1,107 @@
+"""RPCs for pull receive: lease records without a consumer, and settle them through any node."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from node.delivery.history import ACKED, DISCARDED, REQUEUED
+from node.delivery.record_state import REJECTED
+from node.delivery.subscription import Settled
+from node.dispatch.consumer import LeasedRun
+from node.partition.mailbox import Submit
+from node.partition.receive import CancelReceive, Receive, ReceiveResult
+from node.records.entries import Command
+from node.rpc.base import BaseRpc, LocalReplicas, VoidRpc, post
+from node.rpc.partition import SettleLeasesRpc
+from node.structures.ranges import normalize, subtract
+from plait.wire.batch import RecordRun
+from replication.peers.channels import Response
+from replication.runtime.actor import Promise
+
+_EVENTS = {
+    Command.ACK: (ACKED,),
+    Command.RETURN: (REQUEUED,),
+    Command.RELEASE: (REQUEUED,),
+    Command.REJECT: (REJECTED, DISCARDED + REJECTED),
+}
+"""The history events that each settle command leaves."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReceiveRpc(BaseRpc):
+    """Lease records to an anonymous owner; see `Receive`."""
+
+    KIND: ClassVar[int] = 110
+    subscription: str
+    owner: str
+    attempt: int
+    max_records: int
+    max_bytes: int
+    lease_ms: int
+    max_wait_ms: int
+
+    @property
+    def wait_ms(self) -> int:
+        return self.max_wait_ms
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[ReceiveResult]) -> None:
+        limits = self.max_records, self.max_bytes, self.lease_ms, self.max_wait_ms
+        post(replicas, group, Receive(self.subscription, self.owner, self.attempt, *limits, promise), promise)
+
+    @staticmethod
+    def encode_response(result: ReceiveResult) -> Response:
+        rows = [
+            [
+                *(lease_id, deliveries, isolation_ms, len(run.body)),
+                *(run.base_offset, run.base_timestamp_ms, run.append_time, run.first_delta, run.count),
+            ]
+            for lease_id, deliveries, run, isolation_ms in result.runs
+        ]
+        return [result.available, rows], [leased.run.body for leased in result.runs]
+
+    @staticmethod
+    def decode_response(fields: list[Any], payload: memoryview) -> ReceiveResult:
+        available, rows = fields
+        runs, at = [], 0
+        for lease_id, deliveries, isolation_ms, length, base, base_ms, append_time, first, count in rows:
+            run = RecordRun(base, base_ms, append_time, first, count, payload[at : at + length])
+            runs.append(LeasedRun(lease_id, deliveries, run, isolation_ms))
+            at += length
+        return ReceiveResult(runs, available)
+
+
+@dataclass(frozen=True, slots=True)
+class CancelReceiveRpc(VoidRpc):
+    """End a receive request whose caller has left; see `CancelReceive`."""
+
+    KIND: ClassVar[int] = 111
+    owner: str
+    attempt: int
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[None]) -> None:
+        post(replicas, group, CancelReceive(self.owner, self.attempt, promise), promise)
+
+
+@dataclass(frozen=True, slots=True)
+class SettleReceivedRpc(SettleLeasesRpc):
+    """Like `SettleLeasesRpc`, but a repeat succeeds while the history still has the first attempt."""
+
+    KIND: ClassVar[int] = 112
+    IDEMPOTENT: ClassVar[bool] = True
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:
+        kind, subscription, items, *_ = self.command
+
+        def on_result(done: Promise[Settled]) -> None:
+            partition = replicas.partition_of(group)
+            shared = partition.state.shared.get(subscription) if partition is not None else None
+            if done.value is None or not done.value.lost or shared is None:
+                promise.complete_from(done)
+                return
+            repeated = shared.history.ranges_of(_EVENTS.get(kind, ()), {item[0] for item in items})
+            promise.resolve(done.value._replace(lost=subtract(done.value.lost, normalize(repeated))))
+
+        submit = Submit(self.command)
+        submit.promise.then(on_result)
+        post(replicas, group, submit, submit.promise)
