@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from plait.client.queue_admin import Redriven as Redriven
     from plait.client.queue_admin import RedriveStatus as RedriveStatus
     from plait.client.reader import Reader as Reader
+    from plait.client.receive import ReceivedMessage as ReceivedMessage
     from plait.client.shared_subscription import SharedConsumer as SharedConsumer
     from plait.client.shared_subscription import SharedSubscription as SharedSubscription
     from plait.client.subscription import Subscription as Subscription
@@ -81,6 +82,7 @@ _EXPORTS = {
     "plait.client.consumer": ("Consumer",),
     "plait.client.group": ("GroupSubscription",),
     "plait.client.browse": ("Held", "Page", "Peeked", "PeekedMessage", "PendingRange", "Trace", "TraceEvent"),
+    "plait.client.receive": ("ReceivedMessage",),
     "plait.client.messages": ("Leased", "Message", "Received"),
     "plait.client.producer": ("Producer",),
     "plait.client.reader": ("Reader",),

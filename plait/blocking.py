@@ -27,11 +27,14 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 from plait.client import client as source
 from plait.client.consumer import Consumer as AsyncConsumer
 from plait.client.delivery import DeliveryOptions
+from plait.client.durations import Duration
 from plait.client.messages import Headers, Received, header_pairs
 from plait.client.messages import Leased as AsyncLeased
 from plait.client.producer import Producer as AsyncProducer
 from plait.client.reader import Position
 from plait.client.reader import Reader as AsyncReader
+from plait.client.receive import Receivable
+from plait.client.receive import ReceivedMessage as AsyncReceivedMessage
 from plait.client.shared_subscription import SharedSubscription as AsyncSharedSubscription
 from plait.client.subscription import Subscription as AsyncSubscription
 from plait.client.transaction import Transaction as AsyncTransaction
@@ -324,7 +327,38 @@ class Subscription(Reader):
         self._portal.call(self._inner.seek, to, partition)
 
 
-class Queue(_Wrapped[source.Queue]):
+class ReceivedMessage(Received):
+    __doc__ = AsyncReceivedMessage.__doc__
+    __slots__ = ("_inner", "_portal", "deliveries", "receipt")
+
+    def __init__(self, portal: BlockingPortal, inner: AsyncReceivedMessage) -> None:
+        super().__init__(inner._record, inner.partition, inner._namespace)
+        self._portal, self._inner = portal, inner
+        self.deliveries, self.receipt = inner.deliveries, inner.receipt
+
+    ack = _call(AsyncReceivedMessage.ack)
+    nack = _call(AsyncReceivedMessage.nack)
+    reject = _call(AsyncReceivedMessage.reject)
+    extend = _call(AsyncReceivedMessage.extend)
+
+
+class _Receivable(_Wrapped[I]):
+    """The pull methods of a queue or shared subscription."""
+
+    _receive = _call(Receivable.receive)
+    ack = _call(Receivable.ack)
+    nack = _call(Receivable.nack)
+    reject = _call(Receivable.reject)
+    extend = _call(Receivable.extend)
+
+    @_copy_doc(Receivable.receive)
+    def receive(
+        self, max_messages: int = 10, wait_s: Duration = 20, lease_s: Duration | None = None
+    ) -> list[ReceivedMessage]:
+        return [ReceivedMessage(self._portal, each) for each in self._receive(max_messages, wait_s, lease_s)]
+
+
+class Queue(_Receivable[source.Queue]):
     __doc__ = source.Queue.__doc__
 
     publish = _call(source.Queue.publish)
@@ -352,7 +386,7 @@ class Queue(_Wrapped[source.Queue]):
         return self._inner.name
 
 
-class SharedSubscription(_Wrapped[AsyncSharedSubscription]):
+class SharedSubscription(_Receivable[AsyncSharedSubscription]):
     __doc__ = AsyncSharedSubscription.__doc__
 
     peek = _call(AsyncSharedSubscription.peek)
@@ -423,7 +457,7 @@ class Transaction(_ContextWrapper[AsyncTransaction]):
         self._portal.call(partial(publish, to._inner, value, partition=partition))
 
     @_copy_doc(AsyncTransaction.ack)
-    def ack(self, message: Leased) -> None:
+    def ack(self, message: Leased | ReceivedMessage) -> None:
         self._portal.call(self._inner.ack, message._inner)
 
     @_copy_doc(AsyncTransaction.commit_position)

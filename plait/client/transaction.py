@@ -20,6 +20,7 @@ from plait.client.delivery import DeliveryOptions
 from plait.client.leaders import LeaderPool
 from plait.client.leases import Settlement, lease_lost
 from plait.client.messages import Headers, Leased, header_pairs
+from plait.client.receive import ReceivedMessage
 from plait.client.subscription import Subscription
 from plait.wire import Buffer
 from plait.wire.errors import (
@@ -92,9 +93,9 @@ class Transaction:
         self._failure: PlaitError | None = None
         self._accumulators: dict[str, TransactionAccumulator] = {}
         self._to_join: dict[TopicPartition, None] = {}
-        self._acks: list[Leased] = []
+        self._acks: list[Leased | ReceivedMessage] = []
         """Acks not yet sent to the broker."""
-        self._acked: list[Leased] = []
+        self._acked: list[Leased | ReceivedMessage] = []
         """All messages acknowledged in this transaction."""
         self._positions: list[tuple[Subscription, Commit | MemberCommit]] = []
 
@@ -132,7 +133,7 @@ class Transaction:
         if accumulator.is_full:
             await accumulator.wait_for_space()
 
-    async def ack(self, message: Leased) -> None:
+    async def ack(self, message: Leased | ReceivedMessage) -> None:
         """Acknowledge a message on commit. If the transaction aborts, the message is redelivered.
 
         Raises LeaseLost if the lease is known to have ended, for example after an earlier abort. A loss that is
@@ -304,7 +305,7 @@ class Transaction:
 
     async def _lock_acks(self) -> None:
         """Send the acks to the broker, which locks their messages until commit or abort. Raises LeaseLost."""
-        sources: dict[Source, list[Leased]] = {}
+        sources: dict[Source, list[Leased | ReceivedMessage]] = {}
         for message in self._acks:
             tracker = message.lease.tracker
             if (

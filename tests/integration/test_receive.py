@@ -191,7 +191,7 @@ async def test_shared_subscriptions_receive_independently(plait_broker, partitio
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=partitions)
         await topic.create_subscription("all")
-        await topic.create_subscription("some", filter=plait.Filter(key_prefix=b"b"))
+        await topic.create_subscription("some", filter=plait.Filter(pattern="b"))
         for key in (b"a", b"b"):
             await topic.publish(key, key=key)
         everything, some = topic.shared_subscription("all"), topic.shared_subscription("some")
