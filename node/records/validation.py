@@ -17,7 +17,7 @@ import trio
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from plait.wire.batch import BatchHeader, BatchLimits, check_records, checked_records, decompress_body
-from plait.wire.checks import BATCH_HEADERS_MAX
+from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
@@ -156,6 +156,5 @@ def check_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int = DECO
     for index, record in enumerate(checked_records(decompress_body(batch, header, max_decoded_bytes), header)):
         if record.key is None:
             raise BatchInvalid(
-                f"record {index} of the batch has no key, and the topic is compacted by key; nothing was stored: "
-                "give every record a key"
+                f"record {index} of the batch {NO_KEY}; nothing was stored: give every record a key"
             )

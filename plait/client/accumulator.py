@@ -10,6 +10,7 @@ connections only when it has nothing in flight, which preserves order.
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,6 +22,7 @@ from plait.client.connection import Connection, Reply, closed_error
 from plait.client.future import Future
 from plait.client.leaders import LeaderPool
 from plait.client.partitions import current_partition_count
+from plait.client.record_rules import RecordRules
 from plait.client.sequencer import Batch, Outcome, Sequencer
 from plait.wire import Buffer
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
@@ -86,6 +88,7 @@ class OpenBatch:
         "future",
         "opened_s",
         "records",
+        "rejected",
         "size_bytes",
         "timestamp_ms",
         "values",
@@ -102,6 +105,8 @@ class OpenBatch:
         self.builder: BatchBuilder | PriorityBatchBuilder | None = None
         self.records = 0
         """The record count, set by `encode`."""
+        self.rejected: dict[int, PlaitError] = {}
+        """Errors of invalid records that were removed from the batch, by insertion index."""
         self._encoded_indexes: list[int] | None = None
         self.awaited = False
         """Whether a caller awaits this batch. If not, its error is raised by the producer's next call."""
@@ -140,6 +145,18 @@ class OpenBatch:
             data = encode_batch(self.values, self.timestamp_ms, compression=compression)
         self.values, self.builder = [], None
         return data
+
+    def remove(self, errors: dict[int, PlaitError]) -> None:
+        """Mark records as rejected, given their errors by index in the encoded batch, and renumber the rest."""
+        removed, indexes = sorted(errors), self._encoded_indexes or range(self.records)
+        self.rejected |= {number: errors[index] for number, index in enumerate(indexes) if index in errors}
+        self._encoded_indexes = [-1 if at in errors else at - bisect_left(removed, at) for at in indexes]
+
+    def errors_of(self, numbers: list[int]) -> list[Exception]:
+        """Return one error for each failed record among these insertion indexes. The batch must be done."""
+        if not self.rejected and self.future.error is None:
+            return []
+        return [error for number in numbers if (error := self.rejected.get(number, self.future.error))]
 
     def encoded_index(self, number: int) -> int:
         """Map a record's insertion index to its index in the encoded batch."""
@@ -380,12 +397,28 @@ class Accumulator:
             stored = read_result(Published, reply)
             self._settle(buffer.sequencer.on_stored(batch, stored, now_s))
             self._follow_leader_hint(buffer, stored)
-        else:
+        elif not self._retry_valid_records(buffer, batch, reply):
             self._settle(buffer.sequencer.on_error(batch, reply, now_s))
             if isinstance(reply, NotLeader) and via is not self._connection:
                 self._leaders.on_not_leader(via)
                 buffer.target = self._connection
         self._pump(buffer)
+
+    def _retry_valid_records(self, buffer: PartitionBuffer, batch: Batch, error: PlaitError) -> bool:
+        """Fail the invalid records of a rejected batch, and return whether other records remain to be resent."""
+        rules = RecordRules.from_error(error, self.options.group_by_priority)
+        if rules is None or batch.maybe_stored or self.options.transaction is not None:
+            return False
+        errors, valid = rules.split(batch.data)
+        if not errors:
+            return False
+        owner = self._owners[batch]
+        owner.remove(errors)
+        if not owner.awaited and self.on_unawaited_error is not None:
+            self.on_unawaited_error(errors[min(errors)])
+        if valid.count:
+            buffer.sequencer.retry_with(batch, valid.build(), valid.count)
+        return valid.count > 0
 
     def _follow_leader_hint(self, buffer: PartitionBuffer, stored: Published) -> None:
         """Choose the partition's target connection from the leader hint in a publish response."""

@@ -18,7 +18,7 @@ from plait.client.accumulator import (
     Compression,
     OpenBatch,
 )
-from plait.client.connection import Connection, closed_error
+from plait.client.connection import Connection
 from plait.client.delivery import DeliveryOptions
 from plait.client.messages import Headers, Message, Received, header_pairs
 from plait.client.producer import Producer
@@ -90,8 +90,8 @@ class Destination:
         `key` or `partition` selects the partition. A key with `value=None` is a tombstone. `timestamp_ms` is in
         Unix milliseconds. For delay, TTL and priority, see `DeliveryOptions`.
 
-        Concurrent publishes share batches; use `producer` to stream from one task. Retries are idempotent. A
-        cancelled publish may still be stored.
+        Concurrent publishes share batches, but an invalid message fails alone. Use `producer` to stream from one
+        task. Retries are idempotent. A cancelled publish may still be stored.
 
         Raises Overloaded if backpressure lasts until the deadline, RecordTooLarge, StorageFull, TimedOut (not
         stored), or OutcomeUnknown (no response by the deadline, so possibly stored).
@@ -103,6 +103,9 @@ class Destination:
         batch, number = accumulator.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
         batch.awaited = True
         accumulator.send_soon(batch)
+        await batch.future.wait_done()
+        if number in batch.rejected:
+            raise batch.rejected[number]
         try:
             stored = await batch.future.wait()
         except NotFound:
@@ -114,40 +117,42 @@ class Destination:
     async def publish_many(self, messages: Iterable[Buffer | Message | Received]) -> int:
         """Publish messages in batches and return their count once all are durable.
 
-        Raises the first failed batch's error (see `publish`). Its `details["stored"]` counts the stored messages.
+        Raises a failed message's error (see `publish`). Its `details["stored"]` counts the stored messages.
         """
         accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
-        batches: dict[OpenBatch, None] = {}
+        batches: dict[OpenBatch, list[int]] = {}  # insertion indexes; other calls may share a batch
         count = 0
         for message in messages:
             if accumulator.is_full:
                 await accumulator.wait_for_space()
             if isinstance(message, Message):
                 pairs = header_pairs(message.headers, message.delivery)
-                batch, _ = accumulator.add(message.value, message.key, pairs, message.timestamp_ms, None)
+                batch, number = accumulator.add(message.value, message.key, pairs, message.timestamp_ms, None)
             elif isinstance(message, Received):
                 items = [(name, value or b"") for name, value in message.header_items]
                 value = message.value if message.has_value or message.key is None else None
-                batch, _ = accumulator.add(value, message.key, items, message.timestamp_ms, None)
+                batch, number = accumulator.add(value, message.key, items, message.timestamp_ms, None)
             else:
-                batch, _ = accumulator.add(message, None, (), None, None)
+                batch, number = accumulator.add(message, None, (), None, None)
             count += 1
-            if batch not in batches:
+            if batch in batches:
+                batches[batch].append(number)
+            else:
                 batch.awaited = True
-                batches[batch] = None
+                batches[batch] = [number]
                 await checkpoint()  # yield once per batch so that other tasks can run
         for batch in batches:
             accumulator.send_soon(batch)
         for batch in batches:
             await batch.future.wait_done()
-        failed = [batch for batch in batches if batch.future.error is not None]
-        if failed:
-            error = failed[0].future.error
+        errors = [error for batch, numbers in batches.items() for error in batch.errors_of(numbers)]
+        if errors:
+            error = errors[0]
             if isinstance(error, PlaitError):
-                error.details["stored"] = count - sum(batch.records for batch in failed)
+                error.details["stored"] = count - len(errors)
             if isinstance(error, NotFound):
                 await self._refresh_partitions()
-            raise error or closed_error()
+            raise error
         return count
 
     async def _refresh_partitions(self) -> None:

@@ -6,7 +6,7 @@ nothing else is in flight.
 An idempotent batch keeps its producer id, epoch and sequence across retries (Kafka protocol guide, "Record Batch";
 KIP-98). The broker remembers a producer's last five batches per partition, and so deduplicates retries. A
 permanently failed batch leaves a sequence gap. The broker rejects later batches with SequenceOutOfOrder, and they
-are resent under a new producer id.
+are resent under a new producer id. So is the rest of a batch whose invalid records were removed.
 """
 
 from __future__ import annotations
@@ -169,11 +169,22 @@ class Sequencer:
         final = self._final_error(batch, error, now_s)
         if final is not None or batch.failed:
             self._gap = self._gap or batch.sequence is not None
+            if not isinstance(error, SequenceOutOfOrder):
+                self._reset_identity_counts()
         else:
             batch.last_error = error
             self._retries.append(batch)
         self._requeue_retries()
         return [] if final is None or batch.failed else [Outcome(batch, None, final)]
+
+    def retry_with(self, batch: Batch, data: bytes, count: int) -> None:
+        """Retry a rejected batch with fewer records, ahead of later batches. No attempt may have been stored."""
+        self._reset_identity_counts()
+        self._in_flight.remove(batch)
+        self._gap = self._gap or batch.sequence is not None
+        batch.data, batch.count, batch.sequence = data, count, None
+        self._retries.append(batch)
+        self._requeue_retries()
 
     def on_disconnect(self) -> list[Outcome]:
         """Handle a disconnect: retry in-flight batches if idempotent, or else fail them with OutcomeUnknown."""
@@ -224,6 +235,9 @@ class Sequencer:
             if not self._in_flight:  # no batch with the old id is left
                 self._identity = None
                 self._gap = False
+                for later in self._waiting:
+                    if not later.maybe_stored:  # under the old id it would be rejected and overtaken
+                        later.sequence = None
             return False
         if self._identity is None:
             return False
@@ -255,6 +269,11 @@ class Sequencer:
         batch.sequence = None
         self._gap = True
         return None
+
+    def _reset_identity_counts(self) -> None:
+        """Keep a gap left by a rejected batch from counting toward IDENTITIES_PER_BATCH_MAX of other batches."""
+        for batch in (*self._in_flight, *self._retries):
+            batch.identities = 0
 
     def _requeue_retries(self) -> None:
         """Requeue rejected batches in their original order once nothing is in flight."""

@@ -30,6 +30,9 @@ MAX_RECORD_BYTES = 1 << 20
 TIMESTAMP_MS_MAX = (1 << 63) - 2
 """The highest timestamp whose delta from -1 (no timestamp) fits in a signed 64-bit integer."""
 
+NO_KEY = "has no key, and the topic is compacted by key"
+"""Identifies the broker's error for a keyless record, which has no code of its own."""
+
 _NOT_STORED = "the batch was not stored"
 
 
