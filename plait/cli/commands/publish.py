@@ -10,17 +10,21 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from plait import BadRequest, Client, Message, Producer, Queue, Topic
+from plait import BadRequest, Client, Message, PlaitError, Producer, Queue, Topic
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
 from plait.cli.common.options import NOT_GIVEN, Flag, Options, Size, flags_given, parse_header
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
+from plait.client.messages import header_pairs
+from plait.client.record_rules import RecordRules
 from plait.config import exit_codes
-from plait.wire.errors import BatchInvalid, RecordTooLarge
+from plait.wire import Buffer
 
 STANDARD_INPUT = "-"
+FLUSH_BYTES = 4 << 20
+"""Input between two flushes. Bounds the lines whose outcome is unknown after a failure."""
 FIELD_WARNINGS_MAX = 20
 """Maximum number of unknown NDJSON fields to warn about."""
 
@@ -128,12 +132,12 @@ async def _publish_one(
 
 async def _publish_file(destination: Queue | Topic, file: InputFile, options: Options) -> None:
     started = time.perf_counter()
+    welcome = destination._connection.welcome
+    rules = RecordRules.from_settings(
+        destination.settings, welcome.limits if welcome else {}, destination.arranged
+    )
     async with destination.producer(batch_bytes=file.batch_bytes) as producer:
-        try:
-            count = await _stream(producer, file)
-        except LineInvalid as error:
-            await producer.flush()  # raises if the broker refused an earlier line
-            raise BadRequest(f"{error}; the lines before it were published")
+        count = await FilePublisher(producer, rules, file).run()
     seconds = time.perf_counter() - started
     if options.json:
         print_json({"published": count, "seconds": round(seconds, 3)})
@@ -149,29 +153,85 @@ async def _target(client: Client, name: str) -> Queue | Topic:
     return await client.topic(name, create=False)
 
 
-async def _stream(producer: Producer, file: InputFile) -> int:
-    """Publish every line of the file and return the message count."""
-    lines, template, partition = LineReader(file.descriptor), file.template, file.partition
-    number = count = 0
-    warned: set[str] = set()
-    with Progress("publishing", _size(file.descriptor), unit="bytes") as progress:
-        while (chunk := await lines.next()) is not None:
-            for line in chunk:
-                number += 1
-                try:
-                    if template is not None:
-                        await producer.send(line, template.key, template.headers or None, None, partition)
-                        count += 1
-                    elif line.strip():
-                        message, unknown = parse_line(line, number)
-                        _warn_unknown(unknown, number, warned)
-                        await _send(producer, message, partition)
-                        count += 1
-                except (RecordTooLarge, BatchInvalid) as error:
-                    raise type(error)(f"stopped at line {number}: {error.message}") from None
-            progress.advance(sum(map(len, chunk)) + len(chunk))
-        await producer.flush()
-    return count
+class FilePublisher:
+    """Publishes a file's lines and tracks which are stored, so that an error can say where to resume.
+
+    Each line is validated before it is sent, because later lines are in flight by the time the broker rejects one.
+    """
+
+    def __init__(self, producer: Producer, rules: RecordRules, file: InputFile) -> None:
+        self._producer = producer
+        self._rules = rules
+        self._file = file
+        self._warned: set[str] = set()
+        self._count = 0
+        self._sent_line = 0
+        self._stored_line = 0
+        self._longest_valid_bytes = -1
+
+    async def run(self) -> int:
+        """Publish every line and return the message count."""
+        try:
+            try:
+                await self._stream()
+            except LineInvalid:
+                await self._flush()  # raises if an earlier line failed
+                raise
+            await self._flush()
+        except LineInvalid as error:
+            kind = type(error.__cause__) if isinstance(error.__cause__, PlaitError) else BadRequest
+            raise kind(f"{error}; the lines before it were published, and no later ones") from None
+        except PlaitError as error:
+            raise type(error)(f"{self._progress()}. A batch failed: {error.message}", **error.details) from None
+        return self._count
+
+    async def _stream(self) -> None:
+        lines, unflushed_bytes = LineReader(self._file.descriptor), 0
+        with Progress("publishing", _size(self._file.descriptor), unit="bytes") as progress:
+            while (chunk := await lines.next()) is not None:
+                await self._send(chunk)
+                size_bytes = sum(map(len, chunk)) + len(chunk)
+                progress.advance(size_bytes)
+                unflushed_bytes += size_bytes
+                if unflushed_bytes >= max(FLUSH_BYTES, self._file.batch_bytes):
+                    await self._flush()
+                    unflushed_bytes = 0
+
+    async def _send(self, lines: list[bytes]) -> None:
+        send, template, partition = self._producer.send, self._file.template, self._file.partition
+        for number, line in enumerate(lines, self._sent_line + 1):
+            if template is not None:
+                if len(line) > self._longest_valid_bytes:  # only the length differs between messages
+                    self._check(line, template, number)
+                    self._longest_valid_bytes = len(line)
+                await send(line, template.key, template.headers or None, None, partition)
+                self._count += 1
+            elif line.strip():
+                message, unknown = parse_line(line, number)
+                self._check(message.value, message, number)
+                _warn_unknown(unknown, number, self._warned)
+                await send(message.value, message.key, message.headers, message.timestamp_ms, partition)
+                self._count += 1
+            self._sent_line = number
+
+    def _check(self, value: Buffer | None, message: Message, number: int) -> None:
+        try:
+            self._rules.check(value, message.key, header_pairs(message.headers, {}))
+        except PlaitError as error:
+            cause = error.message.replace("nothing was stored", "it was not stored")
+            raise LineInvalid(f"stopped at line {number}: {cause}") from error
+
+    async def _flush(self) -> None:
+        await self._producer.flush()
+        self._stored_line = self._sent_line
+
+    def _progress(self) -> str:
+        first, parts = self._stored_line + 1, []
+        if self._stored_line:
+            parts.append(f"lines 1 to {self._stored_line} were published")
+        if self._sent_line >= first:
+            parts.append(f"some of lines {first} to {self._sent_line} may be stored")
+        return "; ".join([*parts, f"resume from line {first} to lose nothing"])
 
 
 def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
@@ -186,10 +246,6 @@ def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
                 f"warning: unknown field {name!r:.80} (first on line {number}) is not published; "
                 "move it into value or headers, or leave out --ndjson to publish whole lines"
             )
-
-
-async def _send(producer: Producer, message: Message, partition: int | None) -> None:
-    await producer.send(message.value, message.key, message.headers, message.timestamp_ms, partition)
 
 
 def _open_input(path: str | None) -> int:

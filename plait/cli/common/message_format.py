@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import codecs
 import os
+import re
 from typing import Any
 
 import msgspec
@@ -72,6 +73,9 @@ class _Name:
 
 _OBJECT = msgspec.json.Decoder(dict[_Name, msgspec.Raw], dec_hook=_Name)
 _NULL = b"null"
+_ESCAPES = re.compile(
+    rb"\\(?:ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}|(?P<unpaired>ud[89a-f][0-9a-f]{2})|.)", re.IGNORECASE
+)
 
 
 def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
@@ -93,10 +97,17 @@ def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
     except RecursionError:
         problem = "nested too deeply: pass the value as a string"
     except msgspec.DecodeError as error:
-        problem = f"not JSON: {error}"
+        problem = _json_problem(line, error)
     except ValueError as error:
         problem = f"not a valid message: {error}"
     raise LineInvalid(f"line {number} is {problem}")
+
+
+def _json_problem(line: bytes, error: msgspec.DecodeError) -> str:
+    for escape in _ESCAPES.finditer(line):
+        if escape["unpaired"]:  # msgspec reports this as truncated input
+            return f"not valid Unicode: {escape[0].decode()} is an unpaired surrogate; remove it, or use base64"
+    return f"not JSON: {error}"
 
 
 def to_json_line(message: Received) -> bytes:
