@@ -394,15 +394,19 @@ class SharedSubscription:
         return run[2] if run is not None and run[2].kind == LEASED else None
 
     def anticipate_due(self, log_time_ms: int, budget: int) -> None:
-        """Add scheduled records to the ready set while the leader proposes the DUE command that releases them.
+        """Mark delayed records that are due as ready before the DUE command that releases them has committed.
 
-        A lease can then directly follow that command in the log. It skips any records that were not released.
+        The leader can then propose their lease right after that command, without waiting for a commit. Applying
+        the lease skips any record that the command did not release.
         """
         for first, last in islice(self.window.attributes.schedule.peek_due(log_time_ms), budget):
             self.window.make_ready(first, last)
 
     def _requeue_due(self, log_time_ms: int, budget: int, loss: Loss) -> tuple[int, int]:
-        """Requeue records whose lease or retry delay has ended. Return (record count, budget used)."""
+        """Make records deliverable again if their lease has expired or their retry delay has passed.
+
+        Stops once `budget` units of work are spent. Returns (records handled, units spent).
+        """
         records = spent = 0
         while spent < budget and (run := self.window.first_due(log_time_ms)) is not None:
             first, last, state = run

@@ -114,10 +114,10 @@ class RecordCache:
         return batch.run(first, min(last, batch.last)) if batch is not None else None
 
     def producer_id(self, offset: int) -> int:
-        """Return the producer id of a record that was just read.
+        """Return the producer id of the batch that contains `offset`, without reading from disk.
 
-        The batch may remain only in decoded form or only as a log entry. Raises Unavailable if both were evicted;
-        a retry reads it again.
+        Looks among the decoded batches, then the cached log entries. Raises Unavailable if the batch has been
+        evicted from both since the caller read the record.
         """
         for batch in reversed(self._decoded.values()):
             if batch.first <= offset <= batch.last:

@@ -540,9 +540,7 @@ class Group(Actor):
         """Raise StorageDamaged if the disk may have lost a vote or an acknowledged entry."""
         for damage in self._log.damages:
             if damage.lost:
-                error = damage.error(self.group)
-                error.message = f"{error.message}; the replica has to be replaced under a new id"
-                raise error
+                raise damage.error(self.group)
 
     async def _recover(self, initial: Membership | None) -> list[tuple[int, Membership]]:
         """Restore the state machine from the snapshot and return each (index, membership) from there on."""
@@ -680,7 +678,7 @@ class Group(Actor):
     def _on_damage(self, damage: Damage) -> None:
         """Handle storage damage found at run time."""
         if self._is_alone():
-            self.fence(f"storage is damaged: {damage}")
+            self.fence(damage.error(self.group).message)
         else:
             self.post((self._report_damage,), always=True)
 

@@ -85,7 +85,8 @@ class Damage:
 
     def error(self, group: int) -> StorageDamaged:
         return StorageDamaged(
-            f"group {group}: {self}; nothing was served from there. Restore the file from a backup or a replica",
+            f"storage is damaged: {self}. Without a healthy replica on another node, restore the data directory "
+            "from a backup, or recreate the affected queue or topic",
             group=group,
             file=self.file,
             position=self.position,

@@ -397,7 +397,7 @@ class GroupLog:
         row = self.snapshot_row
         assert row is not None, "the log has no snapshot"
         place = snapshot_name(row.number), row.state_position
-        return Damage(*place, "the snapshot has rotted", 0, 0, lost=False, hidden=False)
+        return Damage(*place, "the snapshot is corrupt", 0, 0, lost=False, hidden=False)
 
     def last_before(self, through: int) -> tuple[int, int]:
         """Return the (index, term) of the last entry written to WAL files numbered up to `through`."""

@@ -176,7 +176,7 @@ class LogBuilder:
             file.damaged = True
             index = item.index
             gap = restore_corrupt_entry(log, file.number, index, item.term, item.last_offset)
-            reason = f"the payload of entry {index} has rotted"
+            reason = f"the payload of entry {index} is corrupt"
             log.record_damage(Damage(name, item.position, reason, index, index, lost=False, term=item.term))
         else:
             index = item[1][0].index

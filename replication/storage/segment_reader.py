@@ -66,7 +66,7 @@ class PartReader:
                 ):
                     payload = self._bytes(position + RECORD_BYTES, length, index - 1)
                     if crc32c(payload) != payload_crc:
-                        raise CorruptEntries(position, f"the payload of entry {index} has rotted", index, index)
+                        raise CorruptEntries(position, f"the payload of entry {index} is corrupt", index, index)
                     entries.append(Entry(index, term, kind, base_offset, record_count, payload))
                     max_bytes -= length
                 position += RECORD_BYTES + length
