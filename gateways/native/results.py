@@ -51,7 +51,8 @@ def _localize(result: object, namespace: Namespace) -> Any:
             return replace(result, failure=text(result.failure), dead_letters_problem=problem and text(problem))
         case SubscriptionInfo():
             settings = result.settings and namespace.unqualify_settings(result.settings)
-            return replace(result, subscription=short(result.subscription), settings=settings)
+            failure = result.failure and text(result.failure)
+            return replace(result, subscription=short(result.subscription), settings=settings, failure=failure)
         case GroupSummary():
             return replace(result, name=short(result.name), topics=[short(name) for name in result.topics])
         case GroupInfo():

@@ -21,7 +21,7 @@ from node.partition.describe import (
     empty_stats,
     partition_stats,
 )
-from node.partition.discard_log import check_dead_letter
+from node.partition.discard_log import check_dead_letter, missing_dead_letter, warn_dead_letter_sources
 from node.records.entries import Command
 from node.replicas import Replicas
 from node.routing.partitioner import Partitioner
@@ -107,7 +107,11 @@ class TopicAdmin:
         for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._metadata.catalogue)]:
             stored |= await pending.wait()
         shared = self._metadata.catalogue.subscriptions.of_topic(topic.topic_id)
-        return convert(describe_subscriptions(stats, stored, shared), list[SubscriptionInfo])
+        found = describe_subscriptions(stats, stored, shared)
+        for each in found:
+            if each["kind"] == "shared" and each["subscription"] in shared:
+                each |= missing_dead_letter(self._metadata.catalogue, shared[each["subscription"]].settings)
+        return convert(found, list[SubscriptionInfo])
 
     async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
         topic = await self._add_to_catalogue(kind, name, settings)
@@ -172,13 +176,15 @@ class TopicAdmin:
     async def _delete(self, name: str, topic_id: int) -> None:
         topic = await self._metadata.delete(name, topic_id)
         self._partitioner.forget(topic.topic_id)
+        warn_dead_letter_sources(self._metadata.catalogue, topic.name)
         await self._replicas.wait_closed(topic)
 
     async def _describe(self, name: str, local: bool) -> TopicInfo:
         await self._metadata.read_barrier()
         topic = self._resolver.find(name)
         stats = self._local_stats(topic) if local else await self._leader_stats(topic)
-        return convert(describe_topic(topic, stats), TopicInfo)
+        warning = missing_dead_letter(self._metadata.catalogue, topic.settings)
+        return convert(describe_topic(topic, stats) | warning, TopicInfo)
 
     async def _names(self, kind: str) -> list[TopicInfo]:
         await self._metadata.read_barrier()

@@ -65,6 +65,7 @@ class SubscriptionInfo:
     durable: bool | UnsetType = UNSET
     settings: dict[str, Any] | UnsetType = UNSET
     dead_letter_missing: bool | UnsetType = UNSET
+    failure: str | UnsetType = UNSET
 
 
 @dataclass(frozen=True, slots=True)

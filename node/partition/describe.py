@@ -121,8 +121,11 @@ def describe_subscriptions(
     positions: Mapping[str, Mapping[int, int]],
     shared: Mapping[str, Subscription],
 ) -> list[dict[str, Any]]:
-    """Describe stream subscriptions with their lag, and shared subscriptions with their backlog and settings."""
-    found = [
+    """Describe stream subscriptions with their lag, and shared subscriptions with their backlog and settings.
+
+    If a partition is out of service, the figures are incomplete and each subscription has its `failure`.
+    """
+    found: list[dict[str, Any]] = [
         {
             "subscription": name,
             "kind": "stream",
@@ -145,7 +148,8 @@ def describe_subscriptions(
                 **_topic_subscription_fields(partitions, shared.get(name)),
             }
         )
-    return found
+    failure = next(filter(None, (stats.partition["failure"] for stats in partitions)), "")
+    return [each | {"failure": failure} for each in found] if failure else found
 
 
 def _topic_subscription_fields(

@@ -65,5 +65,21 @@ def check_dead_letter(
     return {"dead_letter_missing": True}
 
 
+def missing_dead_letter(catalogue: Catalogue, settings: object) -> dict[str, bool]:
+    """Return the flag of `check_dead_letter` for a queue's or subscription's settings, without logging."""
+    target = getattr(settings, "dead_letter", None)
+    return {"dead_letter_missing": True} if target is not None and catalogue.topic(target) is None else {}
+
+
+def warn_dead_letter_sources(catalogue: Catalogue, deleted: str) -> None:
+    """Log a warning for each queue and subscription whose dead-letter queue was just deleted."""
+    for topic in catalogue.topics():
+        if getattr(topic.settings, "dead_letter", None) == deleted:
+            check_dead_letter(catalogue, deleted, topic.name)
+        for name, subscription in catalogue.subscriptions.of_topic(topic.topic_id).items():
+            if subscription.settings.dead_letter == deleted:
+                check_dead_letter(catalogue, deleted, topic.name, name)
+
+
 def _source(topic: str, subscription: str) -> dict[str, str]:
     return {"topic": topic, "subscription": subscription} if subscription else {"queue": topic}

@@ -14,6 +14,7 @@ from plait.client.durations import Duration
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.queue_admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
 from plait.client.receive import Receivable
+from plait.wire.errors import StorageDamaged
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +72,11 @@ class Queue(Destination, Browsable, Receivable):
         await self.change(paused=False)
 
     async def backlog(self) -> Backlog:
-        """Return the current queue depth. Raises NotFound."""
+        """Return the current queue depth. Raises NotFound, or StorageDamaged if a partition is damaged."""
         details = (await self.describe()).details.get("partitions_detail", [])
+        for each in details:
+            if each.get("failure"):
+                raise StorageDamaged(each["failure"], partition=each["partition"])
         return Backlog(
             records=sum(each["backlog_records"] for each in details),
             size_bytes=sum(each["backlog_bytes"] for each in details),

@@ -43,6 +43,11 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
         for node in nodes:
             for reason in node.get("not_ready", ()):
                 print(f"node {node['node']} is not ready: {reason}")
+            if fenced := node.get("fenced"):
+                print(
+                    f"warning: node {node['node']} has damaged or failed replicas ({fenced}), which its backlog "
+                    "omits; see its log, `plait queue list` and `plait topic list`"
+                )
 
     return with_client(options, work)
 

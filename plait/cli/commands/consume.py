@@ -26,8 +26,6 @@ from plait.config.escaping import escape_bytes
 
 PREFETCH_RECORDS = 500
 """Maximum number of messages leased at a time."""
-PEEK_RECORDS_MAX = 10_000
-"""Maximum number of messages that --no-ack shows without --max."""
 IDLE_CHECK_S = 0.25
 """Idle time after which the command checks whether any messages remain."""
 
@@ -55,7 +53,7 @@ def consume(
     max_
         Stop after this many messages, waiting for them if necessary.
     no_ack
-        Print without consuming or committing offsets. A queue shows only ready messages, up to 10,000 or --max.
+        Print without consuming or committing offsets. A queue shows only ready messages.
     """
     try:
         start = parse_position(reading.from_) or "beginning"
@@ -166,15 +164,15 @@ async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follo
     attached so that the queue or subscription counts as in use.
     """
     printed: set[tuple[int, int]] = set()
-    limit, after = printer.remaining or PEEK_RECORDS_MAX, None
+    limit, after = min(printer.remaining or PREFETCH_RECORDS, PREFETCH_RECORDS), None
     async with consumer:
         while True:
-            page = await target.peek(min(limit, PREFETCH_RECORDS), order="delivery", after=after)
+            page = await target.peek(limit, order="delivery", after=after)
             for message in page:
                 if (message.partition, message.offset) not in printed:
                     printed.add((message.partition, message.offset))
                     printer.write(message)
-                    if len(printed) == limit:
+                    if printer.done:
                         return
             if (after := page.after) is None:
                 with trio.move_on_after(IDLE_CHECK_S):

@@ -10,6 +10,7 @@ from typing import Any, Literal
 from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
+from plait.cli.common import warnings
 from plait.cli.common.options import NOT_GIVEN, Options, format_duration, parse_duration
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
@@ -37,6 +38,7 @@ PARTITION_COLUMNS = {
         *("leader", "replicas", "caught_up", "failure"),
     ),
 }
+_DAMAGED_FIGURES = {"end": None, "backlog_records": warnings.DAMAGED, "backlog_bytes": None}
 
 
 def create(
@@ -73,6 +75,7 @@ def list_all(options: Options, kind: Kind) -> int:
             print_table([_row(each) for each in found], LIST_COLUMNS[kind])
         else:
             print(f"no {kind}s; create one with: plait {kind} create NAME")
+        warnings.warn_failures(partition for each in found for partition in _partitions(each))
 
     return with_client(options, work)
 
@@ -84,6 +87,9 @@ def describe(options: Options, kind: Kind, name: str) -> int:
         item = await open_existing(client, kind, name)
         found = await item.describe()
         subscriptions = await item.subscriptions() if isinstance(item, Topic) else []
+        if found.details.get("dead_letter_missing"):
+            warnings.warn_missing_target(found.settings["dead_letter"], f"queue {name}")
+        warnings.warn_missing_targets(subscriptions)
         if options.json:
             print_json({**found.details, "subscriptions": subscriptions})
             return
@@ -130,6 +136,7 @@ def delete(options: Options, kind: Kind, name: str) -> int:
             print_json({"deleted": name})
         else:
             print(f"deleted {kind} {name}")
+        await warnings.warn_deleted_target(client, name)
 
     return with_client(options, work)
 
@@ -153,9 +160,12 @@ async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
 
 def _row(found: Description) -> dict[str, Any]:
     details = _partitions(found)
-    return {
-        "name": found.name,
-        "partitions": found.partitions,
+    row = {"name": found.name, "partitions": found.partitions}
+    if any(each["failure"] for each in details):
+        return row | {"records": warnings.DAMAGED, "backlog": warnings.DAMAGED}
+    if not all(each["replicas"] for each in details):  # the connected node lacks a replica, and reports zeros
+        return row | {"records": "unknown", "backlog": "unknown"}
+    return row | {
         "records": sum(each["end"] - each["start"] for each in details),
         "backlog": sum(each["backlog_records"] for each in details),
         "bytes": sum(each["backlog_bytes"] for each in details),
@@ -170,6 +180,7 @@ def _partitions(found: Description) -> list[dict[str, Any]]:
     return [
         {
             **each,
+            **(_DAMAGED_FIGURES if each.get("failure") else {}),
             "failure": each.get("failure") or None,
             "replicas": _nodes(each.get("replicas")),
             "caught_up": _nodes(each.get("caught_up")),
@@ -197,7 +208,7 @@ def _nodes(nodes: Sequence[int] | None) -> str | None:
 
 
 def _subscription(found: Mapping[str, Any]) -> dict[str, Any]:
-    lag = found.get("lag_records", found.get("backlog_records"))
+    lag = warnings.backlog_of(found)
     return {**found, "lag": lag, "discarded": format_discards(found.get("discarded", {}))}
 
 

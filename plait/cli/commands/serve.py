@@ -12,7 +12,10 @@ from plait.config.settings import SettingsError, help_text, load
 def run_serve(arguments: Sequence[str]) -> int:
     """Run a broker with these flags, or print the help. Return the exit code."""
     if "--help" in arguments or "-h" in arguments:
-        print(help_text())
+        try:
+            print(help_text(), flush=True)
+        except BrokenPipeError:  # the reader closed the pipe, as `head` does
+            exit_codes.drop_output()
         return exit_codes.DONE
     try:
         settings = load(arguments, os.environ)

@@ -21,6 +21,7 @@ from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import NOT_GIVEN, Duration, Flag, HiddenAlias, Options, parse_position
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
 from plait.client.browse import Browsable
 from plait.client.queue_admin import CLAIM_RECORDS
 from plait.client.shared_subscription import SharedOptions
@@ -58,6 +59,8 @@ def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
             print_table([_row(each) for each in found], COLUMNS)
         else:
             print(f"topic {topic} has no subscriptions; create one with: plait subscription create {topic} NAME")
+        warn_failures(found)
+        warn_missing_targets(found)
 
     return with_client(options, work)
 
@@ -190,7 +193,7 @@ def seek(
 def _row(found: dict[str, Any]) -> dict[str, Any]:
     return {
         **found,
-        "backlog": found.get("lag_records", found.get("backlog_records")),
+        "backlog": backlog_of(found),
         "positions": " ".join(f"{number}:{offset}" for number, offset in found.get("positions", ())),
         "trimmed": found.get("trimmed_records"),
         "discarded": format_discards(found.get("discarded", {})),

@@ -1,0 +1,63 @@
+"""Warnings and table markers for damaged partitions and missing dead-letter queues."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from plait import Client, Description, PlaitError, Topic
+from plait.config.exit_codes import print_error
+
+DAMAGED = "damaged"
+"""Replaces a figure that would omit the messages of a damaged partition."""
+SEARCH_S = 3.0
+"""Time limit for finding the subscriptions that use a dead-letter queue. An unavailable topic would block."""
+
+
+def backlog_of(subscription: Mapping[str, Any]) -> int | str | None:
+    """Return a subscription's lag or backlog for a table."""
+    backlog: int | None = subscription.get("lag_records", subscription.get("backlog_records"))
+    return DAMAGED if subscription.get("failure") else backlog
+
+
+def warn_failures(items: Iterable[Mapping[str, Any]]) -> None:
+    """Print each distinct failure of these partitions or subscriptions."""
+    for failure in dict.fromkeys(each["failure"] for each in items if each.get("failure")):
+        print_error(f"warning: {failure}")
+
+
+def warn_missing_targets(subscriptions: Iterable[Mapping[str, Any]]) -> None:
+    """Warn about each subscription whose dead-letter queue does not exist."""
+    for each in subscriptions:
+        if each.get("dead_letter_missing"):
+            warn_missing_target(each["settings"]["dead_letter"], f"subscription {each['subscription']}")
+
+
+def warn_missing_target(target: str, source: str) -> None:
+    print_error(
+        f"warning: {source} uses the dead-letter queue {target}, which does not exist; its dead letters are kept "
+        "until you create that queue or set another"
+    )
+
+
+async def warn_deleted_target(client: Client, name: str) -> None:
+    """Warn about each queue and subscription that uses the deleted queue `name` as its dead-letter queue."""
+
+    async def check_topic(found: Description) -> None:
+        with suppress(PlaitError):
+            for each in await Topic(client, found).subscriptions():
+                if each.get("settings", {}).get("dead_letter") == name:
+                    warn_missing_target(name, f"subscription {each['subscription']} of topic {found.name}")
+
+    # The deletion has succeeded, so a failed search must not fail the command. The broker logs the same warning.
+    with trio.move_on_after(SEARCH_S), suppress(PlaitError):
+        listed = await client.list()
+        for found in listed:
+            if found.settings.get("dead_letter") == name:
+                warn_missing_target(name, f"queue {found.name}")
+        for found in listed:
+            if found.kind == "topic":
+                await check_topic(found)
