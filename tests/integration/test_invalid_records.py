@@ -127,10 +127,12 @@ async def test_publish_from_file_says_where_to_resume_after_a_failed_batch(cli: 
     (tmp_path / "lines").write_bytes(b"\n".join(lines))
     async with plait.connect(cli.server) as client:
         topic = await client.topic("resumed", **LIMIT)
-        with (tmp_path / "lines").open("rb") as source, pytest.raises(plait.RecordTooLarge) as raised:
+        with (tmp_path / "lines").open("rb") as source:
             file = InputFile(source.fileno(), plait.Message(b""), None, BATCH_BYTES)
             async with topic.producer() as producer:
-                await FilePublisher(producer, RecordRules(), file).run()  # as if the limit had just been lowered
+                publisher = FilePublisher(producer, RecordRules(), file)  # as if the limit had just been lowered
+                with pytest.raises(plait.RecordTooLarge) as raised:
+                    await publisher.run()
         found = re.search(r"lines (\d+) to (\d+) may be stored; resume from line \1 ", raised.value.message)
         first, last = map(int, found.groups())
         numbers = [int(value) for value in (await stored(topic)).values()]
