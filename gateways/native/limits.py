@@ -21,13 +21,13 @@ PUBLISH_IN_FLIGHT_BYTES = 8 * 1024 * 1024
 REQUESTS_PENDING_MAX = 1_024
 """In-flight requests per connection, excluding long polls, above which reading pauses."""
 FETCHES_WAITING_MAX = 256
-"""Maximum long polls (FETCH, HEARTBEAT, POSITION) per connection. Further ones get `limit_reached`."""
+"""Maximum long polls (FETCH, RECEIVE, HEARTBEAT, POSITION) per connection. Further ones get `limit_reached`."""
 FETCH_BYTES_MAX = 4 * 1024 * 1024
 """Cap on the `max_bytes` of a FETCH."""
 FETCH_IN_FLIGHT_BYTES = 64 * 1024 * 1024
 """Memory limit for one connection's in-flight fetches. Each read reserves the maximum batch size."""
 FETCH_WAIT_MS_MAX = 60_000
-"""Cap on the `wait_ms` of a FETCH."""
+"""Cap on the `wait_ms` of a FETCH or RECEIVE."""
 CONSUMERS_MAX = 1_024
 """Maximum consumers per connection. Further ones get `limit_reached`."""
 PREFETCH_RECORDS_MAX = 100_000

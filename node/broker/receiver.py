@@ -170,11 +170,11 @@ class _Request:
     async def run(self) -> ReceivedRecords:
         try:
             if len(self._topic.groups) == 1:
-                await self._lease(0, self._options.wait_ms)
+                await self._lease(0, wait=True)
             else:
-                await self._lease_from(await self._find_available(0))
-                while not self._runs and (left_ns := self._deadline_ns - self._clock.monotonic_ns()) > 0:
-                    available = await self._find_available(-(-left_ns // NS_PER_MS))
+                await self._lease_from(await self._find_available(wait=False))
+                while not self._runs and self._wait_left_ms():
+                    available = await self._find_available(wait=True)
                     await self._lease_from(available)
                     if available and not self._runs:
                         await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
@@ -191,18 +191,18 @@ class _Request:
         for partition in {**self._asked, **self._runs}:
             self._give_back(partition)
 
-    async def _find_available(self, wait_ms: int) -> list[int]:
-        """Return the partitions that have records. With a wait, return as soon as one has.
+    async def _find_available(self, *, wait: bool) -> list[int]:
+        """Return the partitions that have records. With `wait`, return as soon as one has.
 
         Also collects the records that earlier attempts leased.
         """
         count = len(self._topic.groups)
         start = zlib.crc32(self._owner.encode())  # spreads requests over the partitions
         calls = {
-            number % count: self._call(number % count, 0, RECEIVE_BYTES, wait_ms)
+            number % count: self._call(number % count, 0, RECEIVE_BYTES, wait)
             for number in range(start, start + count)
         }
-        if wait_ms:
+        if wait:
             first: Promise[None] = Promise()
             for call in calls.values():
                 call.then(lambda _: first.resolve(None))
@@ -216,20 +216,23 @@ class _Request:
     async def _lease_from(self, partitions: list[int]) -> None:
         for partition in partitions:
             if not self._runs:
-                await self._lease(partition, 0)
+                await self._lease(partition)
             elif min(self._room()) > 0 and not any(map(_has_suspect, self._runs.values())):
                 with suppress(PlaitError):  # the caller still gets the records of the other partitions
-                    await self._lease(partition, 0)
+                    await self._lease(partition)
                     if not _has_suspect(self._runs.get(partition, ())):
                         continue
                 self._runs.pop(partition, None)  # a suspected poison message must be received alone
                 self._give_back(partition)
 
-    async def _lease(self, partition: int, wait_ms: int) -> None:
+    async def _lease(self, partition: int, *, wait: bool = False) -> None:
         self._asked[partition] = None
-        result = await self._call(partition, *self._room(), wait_ms).wait()
+        result = await self._call(partition, *self._room(), wait).wait()
         if result.runs:
             self._runs[partition] = result.runs
+
+    def _wait_left_ms(self) -> int:
+        return max(0, -((self._clock.monotonic_ns() - self._deadline_ns) // NS_PER_MS))
 
     def _room(self) -> tuple[int, int]:
         """Return how many more (records, bytes) the request may lease."""
@@ -239,10 +242,10 @@ class _Request:
             RECEIVE_BYTES - sum(len(run.body) for run in runs),
         )
 
-    def _call(self, partition: int, max_records: int, max_bytes: int, wait_ms: int) -> Promise[ReceiveResult]:
+    def _call(self, partition: int, max_records: int, max_bytes: int, wait: bool) -> Promise[ReceiveResult]:
         if self._abandoned:
             raise _abandoned_error()
-        options = self._options
+        options, wait_ms = self._options, self._wait_left_ms if wait else lambda: 0
         request = ReceiveRpc(
             self._subscription, self._owner, options.attempt, max_records, max_bytes, options.lease_ms, wait_ms
         )

@@ -122,7 +122,8 @@ class ReceiveHandler:
         if owner in self._releasing:  # the retry must not get records that are about to be requeued
             self._releasing[owner].then(partial(self._after_release, request, now_ms))
             return
-        error = _ended_error() if request.attempt < self._attempts.get(owner, 0) else self._lifecycle.refusal()
+        ended = request.promise.abandoned or request.attempt < self._attempts.get(owner, 0)
+        error = _ended_error() if ended else self._lifecycle.refusal()
         if error is not None or shared is None:
             missing = f"the partition has no shared subscription {request.subscription!r} yet; try again"
             request.promise.reject(error or Unavailable(missing))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
@@ -39,14 +40,23 @@ class ReceiveRpc(BaseRpc):
     max_records: int
     max_bytes: int
     lease_ms: int
-    max_wait_ms: int
+    wait_left_ms: Callable[[], int]
+    """Evaluated for each attempt, so that a leader change does not restart the wait."""
 
     @property
     def wait_ms(self) -> int:
-        return self.max_wait_ms
+        return self.wait_left_ms()
+
+    def fields(self) -> list[Any]:
+        return [*BaseRpc.fields(self)[:-1], self.wait_ms]
+
+    @classmethod
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> ReceiveRpc:
+        subscription, owner, attempt, max_records, max_bytes, lease_ms, wait_ms = fields
+        return cls(subscription, owner, attempt, max_records, max_bytes, lease_ms, lambda: wait_ms)
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[ReceiveResult]) -> None:
-        limits = self.max_records, self.max_bytes, self.lease_ms, self.max_wait_ms
+        limits = self.max_records, self.max_bytes, self.lease_ms, self.wait_ms
         post(replicas, group, Receive(self.subscription, self.owner, self.attempt, *limits, promise), promise)
 
     @staticmethod

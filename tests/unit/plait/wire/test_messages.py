@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import browse, errors, messages, queue_admin, subscribing
+from plait.wire import browse, errors, messages, queue_admin, receive, subscribing
 from plait.wire.batch import RecordRun
 from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MAX, U32_MAX
 from plait.wire.frames import FrameReader, encode_frame
@@ -142,6 +142,12 @@ REQUESTS = [
     (queue_admin.Purge(24, "q", [(0, 5)], False), "85 1838 1818 6171 81 820005 f4"),
     (queue_admin.Redrive(25, "d", "t", "", "q", 0), "87 1839 1819 6164 6174 60 6171 00"),
     (queue_admin.Redrives(26, "d", True), "84 183a 181a 6164 f5"),
+    (receive.Receive(7, "q", "", "r", 0, 10, 0, 20), "89 1850 07 6171 60 6172 00 0a 00 14"),
+    (receive.CancelReceive(7, "q", "r"), "84 1851 07 6171 6172"),
+    (
+        receive.SettleReceived(7, "q", "", "c", 5, 0, "ack", 0, [(1, 2, 3)]),
+        "8a 1852 07 6171 60 6163 05 00 6361636b 00 81 83010203",
+    ),
 ]
 OVERLOADED = errors.Overloaded("full", reason="backlog", retry_after_ms=50)
 ANSWERS = [
