@@ -265,7 +265,7 @@ class Session:
         limit = self.limits.fetches_waiting_max
         if self.long_polls >= limit:
             raise LimitReached(
-                f"this connection has {limit} fetches, receives and heartbeats waiting, which is its limit; {action} "
+                f"this connection has {limit} fetches and heartbeats waiting, which is its limit; {action} "
                 "again when one completes"
             )
 

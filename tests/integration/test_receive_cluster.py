@@ -100,7 +100,7 @@ async def work_through_faults(partitions, world):
             await queue.publish(job, key=job)
             await anyio.sleep(world.random.uniform(0, 0.1))
         with anyio.fail_after(120):
-            while (await queue.backlog()).records:
+            while (await queue.backlog()).records:  # noqa: ASYNC110
                 await anyio.sleep(1)
         tasks.cancel_scope.cancel()
     assert received == Counter(jobs)
