@@ -28,10 +28,19 @@ CLEAN_UP_S = 10.0
 LOG_TAIL_BYTES = 4_000
 
 _CHILD = """
-import contextlib, ctypes, os, signal, sys
-with contextlib.suppress(OSError, AttributeError):  # Linux: the broker ends when the tests' process does
-    ctypes.CDLL(None).prctl(1, signal.SIGKILL)
-if os.getppid() != int(sys.argv.pop(1)):
+import ctypes, os, signal, sys, threading, time
+parent = int(sys.argv.pop(1))
+
+def exit_with_parent():
+    while os.getppid() == parent:
+        time.sleep(0.2)
+    os._exit(1)
+
+try:
+    ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG
+except (OSError, AttributeError):  # only Linux has prctl
+    threading.Thread(target=exit_with_parent, daemon=True).start()
+if os.getppid() != parent:
     sys.exit("the tests are over already")
 from plait.cli.main import main
 sys.exit(main())
@@ -82,6 +91,10 @@ def plait_broker_process() -> Iterator[BrokerProcess]:
     import tempfile
     from pathlib import Path
 
+    from plait.config.platforms import unsupported_platform
+
+    if problem := unsupported_platform():
+        pytest.fail(f"the plait_broker fixture needs a local broker, but {problem}", pytrace=False)
     folder = Path(tempfile.mkdtemp(prefix="plait-tests-"))
     broker = _start(folder)
     try:

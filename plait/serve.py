@@ -29,7 +29,14 @@ from plait.config.descriptors import (
 )
 from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
 from plait.config.secret import cluster_secret
-from plait.config.settings import Settings, SettingsError, http_address, parse_address, parse_nodes
+from plait.config.settings import (
+    Settings,
+    SettingsError,
+    http_address,
+    parse_address,
+    parse_nodes,
+    unknown_variables,
+)
 from plait.wire.addresses import PORT_MAX, join_address
 
 if TYPE_CHECKING:
@@ -96,6 +103,8 @@ def serve(settings: Settings) -> int:
     try:
         plan = plan_startup(settings)
     except SettingsError as error:
+        for name, hint in unknown_variables(os.environ).items():  # a misspelled variable may be the cause
+            exit_codes.print_error(f"warning: unknown variable {name} is ignored; {hint}")
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
     gc.disable()  # imports create many objects but no garbage
@@ -193,6 +202,8 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
 
     expected = (OSError, PlaitError, StorageFailed, StorageLocked)
     logging.configure(settings.log.format, settings.log.level)
+    for name, hint in unknown_variables(os.environ).items():
+        structlog.get_logger("plait.serve").warning("unknown variable ignored", variable=name, fix=hint)
     for warning in plan.warnings:
         structlog.get_logger("plait.serve").warning("not guarded", why=warning)
     try:

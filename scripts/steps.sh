@@ -2,6 +2,7 @@
 
 venv="${PLAIT_VENV:-.venv}"
 failed=()
+skipped=()
 
 step() { # step NAME COMMAND...
     local name="$1" from="$SECONDS" verdict="ok"
@@ -14,6 +15,11 @@ step() { # step NAME COMMAND...
     printf -- '-- %s: %s (%d s)\n' "$name" "$verdict" "$((SECONDS - from))"
 }
 
+skip() { # skip NAME REASON
+    skipped+=("$1")
+    printf -- '\n-- %s: SKIPPED (%s)\n' "$1" "$2"
+}
+
 static_checks() {
     step "style (ruff check)" "$venv/bin/ruff" check .
     step "format (ruff format)" "$venv/bin/ruff" format --check .
@@ -23,7 +29,7 @@ static_checks() {
 
 parallel_tests() { # parallel_tests PYTEST_ARGUMENT...
     # Two workers per core, because integration tests spend much of their time waiting.
-    "$venv/bin/python" -m pytest --numprocesses "$((2 * $(nproc)))" --maxprocesses 16 --dist worksteal \
+    "$venv/bin/python" -m pytest --numprocesses "$((2 * $(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)))" --maxprocesses 16 --dist worksteal \
         --durations=15 -rfEs "$@"
 }
 
@@ -33,6 +39,10 @@ finish() { # finish NAME: prints the summary and exits with 1 if any step failed
         printf ' %s;' "${failed[@]}"
         printf '\n'
         exit 1
+    fi
+    if [ "${#skipped[@]}" -gt 0 ]; then
+        printf '\n%s: nothing failed in %d s; SKIPPED: %s\n' "$1" "$SECONDS" "${skipped[*]}"
+        return
     fi
     printf '\n%s: all passed in %d s\n' "$1" "$SECONDS"
 }

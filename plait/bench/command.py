@@ -32,7 +32,7 @@ def bench(
     *,
     only: Annotated[list[Part] | None, Parameter(negative="")] = None,
     backlog: int | None = None,
-    server: str = "",
+    server: Annotated[str, Parameter(metavar="ADDRESS")] = "",
     data: Path = Path("."),
     scale: float = 1.0,
     profile: Path | None = None,

@@ -14,6 +14,8 @@ TRANSIENT_CONNECTIONS_MAX = 64
 """Cap on each kind of short-lived connection: HTTP, handshakes with other nodes, and clients being refused."""
 CONNECTIONS_MIN = 8
 """Connections that each listener accepts however low the descriptor limit is."""
+FALLBACK_LIMITS = (24_576, 10_240)
+"""Soft limits to try on macOS, whose hard limit is "unlimited" but whose kernel refuses that as a soft limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +41,14 @@ def descriptors_needed(clients: int) -> int:
 
 
 def raise_descriptor_limit() -> None:
-    """Raise the soft limit to the hard limit, if the system allows it."""
+    """Raise the soft limit to the hard limit, or as far as the system allows."""
     import resource
 
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for limit in (hard, *(limit for limit in FALLBACK_LIMITS if limit > soft)):
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return
 
 
 def descriptor_budget() -> DescriptorBudget:

@@ -2,8 +2,8 @@
 
     flag --log-format json  >  variable PLAIT_LOG__FORMAT=json  >  file: [log] format = "json"  >  default
 
-An unknown name is an error that gives its source and the closest match, so a typo never silently selects a
-default.
+An unknown flag or key is an error that gives its source and the closest match. An unknown variable only causes a
+warning, because other programs set variables too.
 """
 
 from __future__ import annotations
@@ -17,21 +17,24 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Meta, Struct
 
+from plait.config.values import BOOLEANS, format_size, parse_seconds, parse_size
 from plait.wire.addresses import PORT_MAX, split_address
 
 VARIABLE_PREFIX = "PLAIT_"
 VARIABLES_OF_OTHERS = frozenset({"CONFIG", "SERVER", "NAMESPACE", "PROFILE"})
 """PLAIT_* variables that are valid but are not broker settings."""
-SERVICE_LINK = re.compile(r"PLAIT(_.*)?_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP)(_.*)?)")
+SERVICE_LINK = re.compile(
+    r"PLAIT(_.*)?_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP)(_.*)?)|PLAIT_ENV_.*"
+)
 """Matches the variables that Kubernetes and Docker inject for a service named "plait". They are ignored."""
 
+SCHEME = "plait://"
 OFF = "off"
 """Address value that disables the HTTP listener."""
 HTTP_ABOVE_NATIVE = 2
 """Offset of the default HTTP port from the native port."""
 
-SIZE_UNITS = {"": 1, "B": 1, "KB": 10**3, "KIB": 2**10, "MB": 10**6, "MIB": 2**20, "GB": 10**9, "GIB": 2**30}
-SIZE = re.compile(r"\s*(\d+)\s*([A-Za-z]*)\s*")
+CHOICE_ALIASES = {"warn": "warning"}
 
 
 class SettingsError(Exception):
@@ -141,10 +144,10 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[int, Meta(ge=1, le=7 * 86_400)] | None,
         Meta(
             description=(
-                "Seconds without contact before a node is declared dead; overrides the cluster setting "
+                "Time without contact before a node is declared dead; overrides the cluster setting "
                 "while this node is the cluster's metadata leader"
             ),
-            extra={"unit": "seconds", "shape": "N", "default": "the cluster's dead_after_s (300)"},
+            extra={"unit": "seconds", "shape": "DURATION", "default": "the cluster's dead_after_s (300)"},
         ),
     ] = None
     http: Annotated[
@@ -190,7 +193,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
                 "Disconnect a client that negotiated heartbeats and is silent for this long; 0 disables the "
                 "timeout"
             ),
-            extra={"unit": "seconds", "shape": "N"},
+            extra={"unit": "seconds", "shape": "DURATION"},
         ),
     ] = 60
     storage: Storage = Storage()
@@ -316,17 +319,26 @@ def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found
 
 
 def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Found:
-    by_variable = {field.variable: field for field in known}
-    found: Found = {}
-    for name, value in variables.items():
-        if not name.startswith(VARIABLE_PREFIX) or name[len(VARIABLE_PREFIX) :] in VARIABLES_OF_OTHERS:
-            continue
-        field = by_variable.get(name)
-        if field is not None and value:  # Compose files and shells use an empty value for "not set"
-            found[field] = (value, f"variable {name}")
-        elif field is None and not SERVICE_LINK.fullmatch(name):
-            raise SettingsError(f"unknown variable {name}{_suggestion(name, list(by_variable))}")
-    return found
+    # Compose files and shells use an empty value for "not set".
+    return {
+        field: (value, f"variable {field.variable}") for field in known if (value := variables.get(field.variable))
+    }
+
+
+def unknown_variables(variables: Mapping[str, str]) -> dict[str, str]:
+    """Map each PLAIT_* variable that Plait does not read to a hint, such as the closest known name."""
+    known = [*(field.variable for field in fields()), *(VARIABLE_PREFIX + name for name in VARIABLES_OF_OTHERS)]
+    hints = {}
+    for name in sorted(variables):
+        if name.startswith(VARIABLE_PREFIX) and name not in known and not SERVICE_LINK.fullmatch(name):
+            # The shared prefix would make all names look similar.
+            close = _closest(
+                name.removeprefix(VARIABLE_PREFIX).upper(),
+                [each.removeprefix(VARIABLE_PREFIX) for each in known],
+                0.6,
+            )
+            hints[name] = f"did you mean {VARIABLE_PREFIX}{close}?" if close else "see plait serve --help"
+    return hints
 
 
 def _from_file(path: str, known: Sequence[Field]) -> Found:
@@ -366,9 +378,9 @@ def _from_table(
 
 def _convert(field: Field, value: Any, source: str) -> Any:
     try:
-        if field.unit == "bytes" and isinstance(value, str):
-            value = parse_size(value)
-        return msgspec.convert(value, field.type, strict=not isinstance(value, str))
+        if isinstance(value, str):
+            return msgspec.convert(_parse_text(field, value), field.type, strict=False)
+        return msgspec.convert(value, field.type)
     except (msgspec.ValidationError, ValueError) as error:
         if field.secret:
             raise SettingsError(f"{source}: its value is not allowed (and not shown): {error}") from None
@@ -377,25 +389,25 @@ def _convert(field: Field, value: Any, source: str) -> Any:
         raise SettingsError(f"{source}: {value!r} is not allowed: {error}") from None
 
 
-def parse_size(text: str) -> int:
-    """Parse a size such as "65536", "64KiB" or "1 MB" into bytes. Raises ValueError."""
-    match = SIZE.fullmatch(text)
-    factor = SIZE_UNITS.get(match[2].upper()) if match else None
-    if match is None or factor is None:
-        raise ValueError("expected a number of bytes, such as 65536, 64KiB or 1MB")
-    return int(match[1]) * factor
-
-
-def format_size(size_bytes: int) -> str:
-    """Format a size in the largest binary unit that is exact, such as "32MiB"."""
-    for unit, factor in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
-        if size_bytes and size_bytes % factor == 0:
-            return f"{size_bytes // factor}{unit}"
-    return str(size_bytes)
+def _parse_text(field: Field, text: str) -> object:
+    """Resolve units and alternative spellings. Raises ValueError."""
+    word = text.strip().lower()
+    if field.unit == "bytes":
+        return parse_size(text)
+    if field.unit == "seconds" and word != "null":  # msgspec reads "null" as None
+        seconds = parse_seconds(text)
+        if not seconds.is_integer():
+            raise ValueError("expected a whole number of seconds")
+        return seconds
+    if field.is_switch:
+        return BOOLEANS.get(word, text)
+    return CHOICE_ALIASES.get(word, word) if field.choices else text
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Parse HOST:PORT, [IPV6]:PORT or :PORT (loopback). Raises SettingsError."""
+    """Parse HOST:PORT, [IPV6]:PORT or :PORT (loopback), with or without plait://. Raises SettingsError."""
+    if text.lower().startswith(SCHEME):
+        text = text[len(SCHEME) :].removesuffix("/")
     try:
         host, port = split_address(text)
     except ValueError as error:
@@ -408,7 +420,7 @@ def http_address(http: str, native: tuple[str, int]) -> tuple[str, int] | None:
 
     The default is the native port plus 2, or any free port if the native port is 0.
     """
-    if http == OFF:
+    if http.lower() == OFF:
         return None
     if http:
         return parse_address(http)
@@ -439,6 +451,7 @@ def help_text() -> str:
         "Run a broker. By default it is a single node on 127.0.0.1:4150 with its data in ./plait-data.",
         "Flags override environment variables, which override keys in the TOML file.",
         "Stop the broker with SIGTERM or Ctrl-C. Confirmed publishes survive even a crash.",
+        "A DURATION is seconds or has units (90, 5min, 1h30m). A SIZE is bytes or has a unit (1G, 512MiB).",
         "",
         "Settings:",
         "  --config FILE   (PLAIT_CONFIG)",
@@ -458,7 +471,11 @@ def help_text() -> str:
 
 
 def _suggestion(name: str, known: Sequence[str]) -> str:
+    close = _closest(name, known, 0.5)
+    return f"; did you mean {close}?" if close else f"; expected one of {', '.join(known)}"
+
+
+def _closest(name: str, known: Sequence[str], similarity: float) -> str:
     import difflib  # imported lazily to keep startup fast
 
-    close = difflib.get_close_matches(name, known, 1, 0.5)
-    return f"; did you mean {close[0]}?" if close else f"; expected one of {', '.join(known)}"
+    return "".join(difflib.get_close_matches(name, known, 1, similarity))

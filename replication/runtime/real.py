@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 
 import trio
 
+from replication.runtime import portable
 from replication.runtime.environment import TIMER_S_MAX, Buffer, Environment, Memory
 
 T = TypeVar("T")
@@ -69,7 +70,7 @@ class RealFile:
 
     def _pwrite_some(self, parts: Sequence[Buffer], position: int) -> int:
         total = sum(len(part) for part in parts)
-        written = os.pwritev(self._descriptor, parts, position)
+        written = portable.pwritev(self._descriptor, parts, position)
         if written < total:  # rare short write: finish with one joined buffer
             rest = memoryview(b"".join(parts))[written:]
             while rest:
@@ -79,7 +80,7 @@ class RealFile:
         return position + total
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        portable.sync_file(self._descriptor)
 
     def truncate(self, size_bytes: int) -> None:
         os.ftruncate(self._descriptor, size_bytes)
@@ -103,7 +104,7 @@ class RealDisk:
         descriptor = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o640)
         try:
             if size_bytes:
-                os.posix_fallocate(descriptor, 0, size_bytes)
+                portable.allocate(descriptor, size_bytes)
         except OSError:
             os.close(descriptor)
             os.unlink(self._path(name))
@@ -132,7 +133,7 @@ class RealDisk:
     def sync_folder(self, folder: str) -> None:
         descriptor = os.open(self._path(folder), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            portable.sync_directory(descriptor)
         finally:
             os.close(descriptor)
 
@@ -159,11 +160,11 @@ class RealDisk:
 class RealNetwork:
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
         listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
+        keepalive = portable.keepalive_options(KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX)
         for listener in listeners:  # accepted sockets inherit these options
             listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
-            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
-            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES_MAX)
+            for option, value in keepalive:
+                listener.socket.setsockopt(socket.IPPROTO_TCP, option, value)
         return cast("Sequence[trio.abc.Listener[trio.abc.Stream]]", listeners)
 
     async def connect(self, host: str, port: int) -> trio.abc.Stream:
@@ -195,10 +196,7 @@ class RealTasks:
 
 def real_memory() -> Memory:
     """Return this process's resident size and the memory limit of the machine or container."""
-    page_bytes = os.sysconf("SC_PAGE_SIZE")
-    with open("/proc/self/statm", "rb") as status:
-        resident_pages = int(status.read().split()[1])
-    return Memory(resident_pages * page_bytes, _machine_bytes())
+    return Memory(portable.resident_bytes(), _machine_bytes())
 
 
 @cache

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Annotated
 
@@ -10,15 +10,24 @@ from cyclopts import Parameter
 
 from plait.bench.cluster.plan import PARTS, Sizes
 from plait.bench.harness.run import benchmark_run, select_parts, sigterm_interrupts
+from plait.cli.common.options import IN_SECONDS
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
+
+
+@dataclass(frozen=True, kw_only=True)
+class SizeFlags(Sizes):
+    """Adds units to the durations. They are parsed here so that the measured processes do not import the CLI."""
+
+    join_s: Annotated[float, IN_SECONDS] = Sizes.join_s
+    idle_s: Annotated[float, IN_SECONDS] = Sizes.idle_s
 
 
 @sigterm_interrupts()
 def cluster(
     *,
     only: Annotated[list[str] | None, Parameter(negative="")] = None,
-    sizes: Annotated[Sizes | None, Parameter(name="*")] = None,
+    sizes: Annotated[SizeFlags | None, Parameter(name="*")] = None,
     data: Path = Path("."),
     profile: Path | None = None,
     json: Annotated[bool, Parameter(negative="", show_default=False)] = False,
@@ -42,7 +51,7 @@ def cluster(
     parts = select_parts(only, PARTS)
     if isinstance(parts, str):
         return usage_error(parts)
-    sizes = sizes or Sizes()
+    sizes = sizes or SizeFlags()
     if min(astuple(sizes)) <= 0:
         return usage_error("sizes must be greater than 0")
     from plait.bench.cluster.suite import ClusterSuite

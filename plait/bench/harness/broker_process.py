@@ -16,7 +16,6 @@ STOP_TIMEOUT_S = 30.0
 """A broker that takes longer to stop is killed."""
 POLL_S = 0.001
 """Interval between checks that the broker is ready. Limits the precision of the measured startup time."""
-CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class BrokerFailed(Exception):
@@ -124,7 +123,7 @@ def memory_bytes(pid: int) -> int:
 
 def cpu_seconds(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / CLOCK_TICKS
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def environment(overrides: Mapping[str, str]) -> dict[str, str]:

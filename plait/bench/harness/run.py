@@ -5,6 +5,7 @@ from __future__ import annotations
 import cProfile
 import shutil
 import signal
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
@@ -18,6 +19,10 @@ def benchmark_run(
     prefix: str, data: Path, profiles: Path | None, json: bool
 ) -> Iterator[tuple[Path, list[Measurement]]]:
     """Yield a temporary directory inside `data` and a list of results, which is printed even after a failure."""
+    if sys.platform != "linux":
+        from cyclopts import CycloptsError  # the measured processes import this module too
+
+        raise CycloptsError(msg="plait bench needs Linux, because it reads memory and CPU use from /proc")
     if profiles is not None:
         profiles.mkdir(parents=True, exist_ok=True)
     data.mkdir(parents=True, exist_ok=True)

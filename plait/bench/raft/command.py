@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Annotated
 
@@ -11,15 +11,23 @@ from cyclopts import Parameter
 from plait.bench.harness.results import Measurement
 from plait.bench.harness.run import benchmark_run, select_parts, sigterm_interrupts
 from plait.bench.raft.plan import PARTS, Sizes
+from plait.cli.common.options import IN_SECONDS
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
+
+
+@dataclass(frozen=True, kw_only=True)
+class SizeFlags(Sizes):
+    """Adds units to the durations. They are parsed here so that the measured processes do not import the CLI."""
+
+    idle_s: Annotated[float, IN_SECONDS] = Sizes.idle_s
 
 
 @sigterm_interrupts()
 def raft(
     *,
     only: Annotated[list[str] | None, Parameter(negative="")] = None,
-    sizes: Annotated[Sizes | None, Parameter(name="*")] = None,
+    sizes: Annotated[SizeFlags | None, Parameter(name="*")] = None,
     data: Path = Path("."),
     profile: Path | None = None,
     json: Annotated[bool, Parameter(negative="", show_default=False)] = False,
@@ -42,7 +50,7 @@ def raft(
     parts = select_parts(only, PARTS)
     if isinstance(parts, str):
         return usage_error(parts)
-    sizes = sizes or Sizes()
+    sizes = sizes or SizeFlags()
     if min(astuple(sizes)) <= 0:
         return usage_error("sizes must be greater than 0")
     with benchmark_run("plait-bench-raft-", data, profile, json) as (folder, measurements):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Annotated, Any, TypeVar
 
 from cyclopts import Group, Parameter
@@ -18,9 +18,8 @@ from plait.cli.common.options import (
     NOT_GIVEN,
     Duration,
     Options,
-    parse_duration,
     parse_header,
-    parse_iso_time,
+    parse_past_time,
 )
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
@@ -49,11 +48,18 @@ class PeekOptions:
             )
         ),
     ] = None
-    header: Annotated[str | None, Parameter(help="Only messages with this header: NAME or NAME=VALUE.")] = None
-    since: Annotated[
-        str | None, Parameter(help="Only messages published since this time (2026-01-31T12:00:00Z) or age (15m).")
+    header: Annotated[
+        str | None, Parameter(metavar="NAME[=VALUE]", help="Only messages with this header: NAME or NAME=VALUE.")
     ] = None
-    until: Annotated[str | None, Parameter(help="Only messages published before this time or age.")] = None
+    since: Annotated[
+        str | None,
+        Parameter(
+            metavar="TIME", help="Only messages published since this time (2026-01-31T12:00:00Z) or age (15m)."
+        ),
+    ] = None
+    until: Annotated[
+        str | None, Parameter(metavar="TIME", help="Only messages published before this time or age.")
+    ] = None
     offset: Annotated[int, Parameter(help="Start at this offset.")] = 0
     partition: Annotated[int | None, Parameter(help="Only messages in this partition.")] = None
 
@@ -65,8 +71,8 @@ class PeekOptions:
         return {
             "state": self.state,
             "header": header,
-            "since": None if self.since is None else parse_time(self.since),
-            "until": None if self.until is None else parse_time(self.until),
+            "since": None if self.since is None else parse_past_time(self.since),
+            "until": None if self.until is None else parse_past_time(self.until),
             "from_offset": self.offset,
             "partition": self.partition,
         }
@@ -246,18 +252,6 @@ def history_gaps(found: Trace) -> list[str]:
     if published_ms < found.acks_since_ms and found.state == "gone":
         return [f"acknowledgements before {format_time(found.acks_since_ms)} are no longer available"]
     return []
-
-
-def parse_time(text: str) -> datetime:
-    """Parse an ISO 8601 time (UTC by default) or an age such as "15m". Raises ValueError."""
-    if (age_ms := parse_duration(text)) is not None:
-        return datetime.now(UTC) - timedelta(milliseconds=age_ms)
-    try:
-        return parse_iso_time(text)
-    except ValueError:
-        raise ValueError(
-            f"expected a time such as 2026-01-31T12:00:00Z or an age such as 15m, got {text!r}"
-        ) from None
 
 
 def format_time(milliseconds: int | None) -> str | None:

@@ -8,10 +8,10 @@ from typing import Any
 from cyclopts import App
 
 from plait import Client, SettingInvalid
-from plait.cli.common.options import Options, parse_duration
+from plait.cli.common.options import Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
-from plait.config.settings import format_size, parse_size
+from plait.config.values import format_size, is_none, parse_seconds, parse_size
 
 app = App(name="cluster", help="Show cluster status, and view or change cluster-wide settings.")
 
@@ -182,15 +182,15 @@ def setting_row(setting: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _parse_value(name: str, text: str, unit: str) -> int | None:
-    if text == NONE:
+    if is_none(text):
         return None
     try:
         if unit.startswith("bytes"):
             return parse_size(text)
-        if unit == "seconds" and (duration_ms := parse_duration(text)) is not None:
-            return round(duration_ms / 1_000)
+        if unit == "seconds":
+            return round(parse_seconds(text))
         return int(text)
-    except ValueError:
+    except (ValueError, OverflowError):
         expected = f"a number of {unit}" if unit else "a number"
         raise SettingInvalid(
             f"setting {name}: expected {expected} or {NONE}, got {text!r}; nothing was changed"

@@ -13,7 +13,7 @@ from cyclopts import Parameter
 from plait import BadRequest, Client, Message, PlaitError, Producer, Queue, Topic
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
-from plait.cli.common.options import NOT_GIVEN, Flag, Options, Size, flags_given, parse_header
+from plait.cli.common.options import NOT_GIVEN, Flag, Options, Pairs, Size, flags_given, parse_header
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
@@ -36,9 +36,9 @@ def publish(
     *,
     key: str | None = None,
     tombstone: Flag = False,
-    header: Annotated[list[str] | None, Parameter(negative="")] = None,
+    header: Pairs = None,
     partition: int | None = None,
-    from_: Annotated[str | None, Parameter(name="--from", allow_leading_hyphen=True)] = None,
+    from_: Annotated[str | None, Parameter(name="--from", metavar="FILE", allow_leading_hyphen=True)] = None,
     ndjson: Flag = False,
     batch: Size = NOT_GIVEN,
     delivery: DeliveryFlags = DeliveryFlags(),  # noqa: B008 - frozen
@@ -251,7 +251,7 @@ def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
 def _open_input(path: str | None) -> int:
     if path is None or path == STANDARD_INPUT:
         return sys.stdin.fileno()
-    return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    return os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))  # Windows defaults to text mode
 
 
 def _size(descriptor: int) -> int | None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Literal
 
-from cyclopts import App, Parameter
+from cyclopts import App
 
 from plait.cli.commands import browse, queue_admin, resource
 from plait.cli.commands.resource import add_commands
 from plait.cli.common.delivery_options import DispatchFlags, TimingFlags
-from plait.cli.common.options import NOT_GIVEN, Duration, Options, Size
+from plait.cli.common.options import NOT_GIVEN, Duration, Options, Pairs, Size
 
 app = App(name="queue", help="Manage queues and their messages.")
 app.command(queue_admin.purge)
@@ -30,7 +30,7 @@ def create(
     overflow: Literal["refuse", "block", "drop-oldest", "dead-letter"] | None = None,
     dead_letter: str | None = None,
     max_record_bytes: Size = NOT_GIVEN,
-    setting: Annotated[list[str] | None, Parameter(negative="")] = None,
+    setting: Pairs = None,
     timing: TimingFlags = TimingFlags(),  # noqa: B008 - frozen
     dispatch: DispatchFlags = DispatchFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen

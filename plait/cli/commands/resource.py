@@ -11,18 +11,16 @@ from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
-from plait.cli.common.options import NOT_GIVEN, Options, format_duration, parse_duration
+from plait.cli.common.options import NOT_GIVEN, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client import dead_letter
 from plait.config.exit_codes import print_error
-from plait.config.settings import format_size, parse_size
+from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 
 dead_letter.logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 
 Kind = Literal["topic", "queue"]
-KEYWORDS = {"none": None, "yes": True, "true": True, "no": False, "false": False}
-"""Keywords accepted as setting values."""
 
 LIST_COLUMNS = {
     "topic": ("name", "partitions", "records", "bytes"),
@@ -223,20 +221,25 @@ def parse_setting(text: str) -> tuple[str, Any]:
     if not equals or not key:
         raise ValueError(f"expected a setting as NAME=VALUE, got {text!r}")
     key = key.strip().replace("-", "_")
-    if key.endswith("_ms") and (duration_ms := parse_duration(value)) is not None:
-        return key, round(duration_ms)
-    if key.endswith("_bytes") and value != "none":
-        return key, parse_size(value)
-    if key == "dead_letter" and value != "none":  # a queue may be named 007 or yes
-        return key, value
-    return key, parse_value(value)
+    if key == "dead_letter":  # a queue may be named 007 or yes
+        return key, None if value == "none" else value
+    try:
+        return key, _parse_value(key, value)
+    except ValueError as error:
+        raise ValueError(f"invalid value {value!r} for {key}: {error}") from None
 
 
-def parse_value(text: str) -> Any:
-    """Parse an integer, a boolean or "none". Any other text is returned unchanged."""
-    if text in KEYWORDS:
-        return KEYWORDS[text]
-    return int(text) if text.isascii() and text.isdigit() else text
+def _parse_value(key: str, text: str) -> Any:
+    """Parse a number with or without a unit, a boolean or "none". Any other text is returned unchanged."""
+    if is_none(text):
+        return None
+    if text.isascii() and text.isdigit():
+        return int(text)
+    if key.endswith("_ms"):
+        return parse_duration_ms(text)
+    if key.endswith(("_bytes", "_bytes_per_s")):
+        return parse_size(text)
+    return BOOLEANS.get(text.lower(), text)
 
 
 def format_setting(key: str, value: Any) -> str:

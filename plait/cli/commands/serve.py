@@ -6,6 +6,7 @@ import os
 from collections.abc import Sequence
 
 from plait.config import exit_codes
+from plait.config.platforms import unsupported_platform
 from plait.config.settings import SettingsError, help_text, load
 
 
@@ -17,6 +18,9 @@ def run_serve(arguments: Sequence[str]) -> int:
         except BrokenPipeError:  # the reader closed the pipe, as `head` does
             exit_codes.drop_output()
         return exit_codes.DONE
+    if problem := unsupported_platform():
+        exit_codes.print_error(problem)
+        return exit_codes.FAILED
     try:
         settings = load(arguments, os.environ)
     except SettingsError as error:

@@ -71,7 +71,7 @@ def create(
     name: str,
     /,
     *,
-    from_: Annotated[str | None, Parameter(name="--from")] = None,
+    from_: Annotated[str | None, Parameter(name="--from", metavar="POSITION")] = None,
     max_deliveries: int | None = None,
     dead_letter: str | None = None,
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
@@ -89,7 +89,7 @@ def create(
     name
         Subscription name: letters, digits, dots, dashes and underscores.
     from_
-        Start position: beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z. Default beginning.
+        Start position: earliest (default), latest, an offset, an age (1h) or a time (2026-01-31T12:00:00Z).
     max_deliveries
         Delivery attempts before a message is dead-lettered, or dropped without --dead-letter. Default unlimited.
     dead_letter
@@ -166,7 +166,7 @@ def seek(
     name
         Subscription name.
     to
-        New position: beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z.
+        New position: earliest, latest, an offset, an age (1h) or a time (2026-01-31T12:00:00Z).
     partition
         Seek only in this partition. Default all.
     kind

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Literal
 
-from cyclopts import App, Parameter
+from cyclopts import App
 
 from plait.cli.commands import resource
 from plait.cli.commands.resource import add_commands
-from plait.cli.common.options import NOT_GIVEN, Duration, Options, Size
+from plait.cli.common.options import NOT_GIVEN, Duration, Options, Pairs, Size
 
 app = App(name="topic", help="Manage topics.")
 
@@ -25,7 +25,7 @@ def create(
     tombstone: Duration = NOT_GIVEN,
     compact_lag: Duration = NOT_GIVEN,
     max_record_bytes: Size = NOT_GIVEN,
-    setting: Annotated[list[str] | None, Parameter(negative="")] = None,
+    setting: Pairs = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Create a topic. Succeeds if it already exists with the same settings.

@@ -21,7 +21,11 @@ class FilterFlags:
 
     header: Annotated[
         list[str] | None,
-        Parameter(negative="", help="Only messages with this header, as NAME=VALUE. Repeatable; all must match."),
+        Parameter(
+            negative="",
+            metavar="NAME=VALUE",
+            help="Only messages with this header, as NAME=VALUE. Repeatable; all must match.",
+        ),
     ] = None
     pattern: Annotated[
         str, Parameter(help="Only keys matching this dot-separated pattern: * matches one word, # zero or more.")
@@ -50,7 +54,8 @@ class ReadFlags:
         str | None,
         Parameter(
             name="--from",
-            help="Start at: beginning (default), end, an offset, or a time such as 2026-01-31T12:00:00Z.",
+            metavar="POSITION",
+            help="Start at: earliest (default), latest, an offset, an age (1h) or a time (2026-01-31T12:00:00Z).",
         ),
     ] = None
     shared: Annotated[

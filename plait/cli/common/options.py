@@ -1,25 +1,34 @@
-"""Global CLI options, and parsers for durations, sizes, times, headers and positions."""
+"""Global CLI options, the types of flag values, and parsers for times, headers and positions."""
 
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Any
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from cyclopts import Group, Parameter
 
-from plait.config.settings import parse_size
+from plait.config.values import is_none, parse_duration_ms, parse_seconds, parse_size
 
 if TYPE_CHECKING:
     from plait.client.reader import Position
 
 GLOBAL_GROUP = Group("Global options", sort_key=100)
-DURATION = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(ms|s|m|h|d|w)\s*")
-DURATION_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
+POSITIONS: dict[str, Literal["beginning", "end"]] = {
+    **dict.fromkeys(("beginning", "earliest", "oldest", "start"), "beginning"),
+    **dict.fromkeys(("end", "latest", "newest"), "end"),
+}
+
+
+def seconds(type_: Any, tokens: Sequence[Any]) -> float:
+    """Parse a duration or a plain number into seconds. Raises ValueError."""
+    return parse_seconds(tokens[0].value)
+
+
+IN_SECONDS = Parameter(converter=seconds, metavar="DURATION")
 
 
 @Parameter(name="*", group=GLOBAL_GROUP)
@@ -27,22 +36,19 @@ DURATION_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000
 class Options:
     """Options of every command that connects to a broker."""
 
-    server: Annotated[str, Parameter(env_var="PLAIT_SERVER", help="Broker address, as HOST:PORT.")] = (
-        "127.0.0.1:4150"
-    )
-    namespace: Annotated[str, Parameter(env_var="PLAIT_NAMESPACE", help="Namespace of the queues and topics.")] = (
-        ""
-    )
+    server: Annotated[
+        str,
+        Parameter(
+            env_var="PLAIT_SERVER", metavar="ADDRESS", help="Broker address: HOST:PORT or plait://HOST:PORT."
+        ),
+    ] = "127.0.0.1:4150"
+    namespace: Annotated[
+        str, Parameter(env_var="PLAIT_NAMESPACE", metavar="NAME", help="Namespace of the queues and topics.")
+    ] = ""
     timeout: Annotated[
-        float | None, Parameter(help="Timeout for the whole command, in seconds (exit code 4).")
+        float | None, IN_SECONDS, Parameter(help="Timeout for the whole command, such as 30s (exit code 4).")
     ] = None
     json: Annotated[bool, Parameter(negative="", show_default=False, help="Print JSON.")] = False
-
-
-def parse_duration(text: str) -> float | None:
-    """Return a duration such as "30s" in milliseconds, or None if the text is not a duration."""
-    match = DURATION.fullmatch(text)
-    return None if match is None else float(match[1]) * DURATION_MS[match[2]]
 
 
 def parse_iso_time(text: str) -> datetime:
@@ -51,28 +57,30 @@ def parse_iso_time(text: str) -> datetime:
     return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
 
 
+def parse_past_time(text: str) -> datetime:
+    """Parse an ISO 8601 time (UTC by default), "now", or an age such as "15m" or "1h ago". Raises ValueError."""
+    with suppress(ValueError):
+        return parse_iso_time(text)
+    try:
+        age_ms = 0 if text.lower() == "now" else parse_duration_ms(text.removesuffix("ago"))
+    except ValueError:
+        raise ValueError(
+            f"expected a time such as 2026-01-31T12:00:00Z or an age such as 15m, got {text!r}"
+        ) from None
+    now = datetime.now(UTC)
+    return now - timedelta(milliseconds=min(age_ms, int(now.timestamp() * 1_000)))  # no record predates 1970
+
+
 def duration_ms(type_: Any, tokens: Sequence[Any]) -> int | None:
     """Parse a duration such as "30s" into milliseconds, or "none" into None. Raises ValueError."""
     text = tokens[0].value
-    if text == "none":
-        return None
-    if (milliseconds := parse_duration(text)) is None:
-        raise ValueError("expected a duration such as 250ms, 30s, 15m, 12h, 7d, or none")
-    return round(milliseconds)
-
-
-def format_duration(milliseconds: int) -> str:
-    """Format a duration in the largest unit that is exact, such as "30d"."""
-    for unit in ("w", "d", "h", "m", "s"):
-        if milliseconds and milliseconds % DURATION_MS[unit] == 0:
-            return f"{milliseconds // DURATION_MS[unit]}{unit}"
-    return f"{milliseconds}ms"
+    return None if is_none(text) else parse_duration_ms(text)
 
 
 def size_bytes(type_: Any, tokens: Sequence[Any]) -> int | None:
     """Parse a size such as "64KiB" into bytes, or "none" into None. Raises ValueError."""
     text = tokens[0].value
-    return None if text == "none" else parse_size(text)
+    return None if is_none(text) else parse_size(text)
 
 
 def time_ms(type_: Any, tokens: Sequence[Any]) -> int:
@@ -103,20 +111,26 @@ def parse_header(text: str) -> tuple[str, bytes]:
 
 
 def parse_position(text: str | None) -> Position | None:
-    """Parse a topic position: "beginning", "end", an offset or an ISO 8601 time. Raises ValueError."""
-    if text is None or text in ("beginning", "end"):
-        return text  # type: ignore[return-value]  # mypy does not narrow to the literals
+    """Parse a topic position: a name in POSITIONS, an offset, a time or an age. Raises ValueError."""
+    if text is None:
+        return None
+    if text.lower() in POSITIONS:
+        return POSITIONS[text.lower()]
     if text.isascii() and text.isdigit():
         return int(text)
     with suppress(ValueError):
-        return parse_iso_time(text)
-    raise ValueError(f"expected beginning, end, an offset or a time such as 2026-01-31T12:00:00Z, got {text!r}")
+        return parse_past_time(text)
+    raise ValueError(
+        f"expected earliest, latest, an offset, an age such as 1h or a time such as 2026-01-31T12:00:00Z, "
+        f"got {text!r}"
+    )
 
 
 NOT_GIVEN = -1
 """Default of an omitted flag. None is not used, because it means that the user passed "none"."""
 Duration = Annotated[int | None, Parameter(converter=duration_ms, metavar="DURATION", show_default=False)]
 Size = Annotated[int | None, Parameter(converter=size_bytes, metavar="SIZE", show_default=False)]
+Pairs = Annotated[list[str] | None, Parameter(negative="", metavar="NAME=VALUE")]
 Flag = Annotated[bool, Parameter(negative="")]
 HiddenAlias = Annotated[bool, Parameter(negative="", show=False)]
 Time = Annotated[int, Parameter(converter=time_ms, metavar="TIME", show_default=False)]

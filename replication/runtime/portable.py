@@ -1,0 +1,110 @@
+"""System calls that differ between Linux and other Unix systems, such as macOS."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
+
+from replication.runtime.environment import Buffer
+
+UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY, errno.ENOSYS})
+"""Errors with which a file system declines a call that it does not implement."""
+ZEROS_BYTES = 1 << 20
+"""Size of each write that fills a file on a system without posix_fallocate."""
+PS_INTERVAL_S = 1.0
+PS_TIMEOUT_S = 10.0
+
+
+def sync_file(descriptor: int) -> None:
+    """Make a file's data and size durable. Raises OSError."""
+    if not _full_sync(descriptor):
+        getattr(os, "fdatasync", os.fsync)(descriptor)
+
+
+def sync_directory(descriptor: int) -> None:
+    """Make a directory's entries durable. Raises OSError."""
+    if not _full_sync(descriptor):
+        os.fsync(descriptor)
+
+
+def _full_sync(descriptor: int) -> bool:
+    """Call F_FULLFSYNC, because fsync on macOS leaves data in the drive's cache. Return False if unsupported."""
+    command = getattr(fcntl, "F_FULLFSYNC", None)
+    if command is None:
+        return False
+    try:
+        fcntl.fcntl(descriptor, command)
+    except OSError as error:
+        if error.errno not in UNSUPPORTED:
+            raise  # a second sync could succeed although the data is lost
+        return False
+    return True
+
+
+def allocate(descriptor: int, size_bytes: int) -> None:
+    """Extend an empty file with zeros and reserve their disk space. Raises OSError."""
+    if hasattr(os, "posix_fallocate"):
+        try:
+            os.posix_fallocate(descriptor, 0, size_bytes)
+            return
+        except OSError as error:
+            if error.errno not in UNSUPPORTED:
+                raise
+    zeros, position = memoryview(bytes(min(size_bytes, ZEROS_BYTES))), 0
+    while position < size_bytes:  # ftruncate would leave a hole, which reserves nothing
+        position += os.pwrite(descriptor, zeros[: size_bytes - position], position)
+
+
+def pwritev(descriptor: int, parts: Sequence[Buffer], position: int) -> int:
+    """Write the parts at `position` and return the number of bytes written, which may be fewer than all."""
+    if hasattr(os, "pwritev"):
+        return os.pwritev(descriptor, parts, position)
+    return os.pwrite(descriptor, b"".join(parts), position)
+
+
+def keepalive_options(idle_s: int, interval_s: int, probes: int) -> list[tuple[int, int]]:
+    """Return the (option, value) pairs that tune TCP keepalive, for the options that this system has."""
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
+    wanted = {idle: idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": probes}
+    return [(getattr(socket, name), value) for name, value in wanted.items() if hasattr(socket, name)]
+
+
+def resident_bytes() -> int:
+    """Return this process's resident size, or 0 if it is unknown."""
+    try:
+        with open("/proc/self/statm", "rb") as status:
+            return int(status.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except FileNotFoundError:
+        return _ps_sampler().resident_bytes
+
+
+class PsSampler:
+    """Polls `ps` in a thread. getrusage gives only the peak size, with which a full node would never recover."""
+
+    def __init__(self) -> None:
+        self.resident_bytes = 0
+        self._sample()
+        threading.Thread(target=self._run, name="memory sampler", daemon=True).start()
+
+    def _run(self) -> None:
+        while True:
+            time.sleep(PS_INTERVAL_S)
+            self._sample()
+
+    def _sample(self) -> None:
+        import subprocess  # imported lazily to keep startup fast
+
+        command = ["ps", "-o", "rss=", "-p", str(os.getpid())]
+        with suppress(OSError, ValueError, subprocess.SubprocessError):  # the previous sample stays
+            output = subprocess.run(command, capture_output=True, timeout=PS_TIMEOUT_S).stdout
+            self.resident_bytes = int(output) * 1024
+
+
+_ps_sampler = cache(PsSampler)
