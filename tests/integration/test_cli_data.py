@@ -48,7 +48,7 @@ def test_ndjson_names_unknown_fields_once_and_stops_at_a_bad_line(cli: CommandLi
     with connect(cli.server) as client:
         topic = client.topic("prices")
         lines = b'{"value": 0.10000000000000000001, "id": 1}\n{"value": 1.50, "id": 2, "kye": "a"}\n{"value":'
-        report = cli.run("publish", "prices", "--ndjson", "--from", "-", given=lines + b"[" * 100_000, code=1)
+        report = cli.run("publish", "prices", "--ndjson", "--from", "-", given=lines + b"[" * 1_000_000, code=1)
         first, second, error = report.splitlines()
         assert "unknown field 'id' (first on line 1)" in first
         assert "unknown field 'kye' (first on line 2)" in second

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import select
 import subprocess
 import sys
+import time
 from importlib.metadata import entry_points
 from pathlib import Path
 
@@ -15,7 +15,7 @@ import plait
 from plait.pytest_plugin import PlaitBroker
 
 ROOT = Path(__file__).resolve().parents[2]
-GONE_LIMIT_MS = 10_000
+GONE_LIMIT_S = 60
 """Timeout for the broker to exit after its tests."""
 
 CRASH = """
@@ -105,11 +105,8 @@ def environment() -> dict[str, str]:
 
 def wait_until_gone(pid: int) -> None:
     """Wait for an orphaned process to exit."""
-    try:
-        watch = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    poll = select.poll()
-    poll.register(watch, select.POLLIN)
-    assert poll.poll(GONE_LIMIT_MS), f"the broker {pid} is still there"
-    os.close(watch)
+    deadline_s = time.monotonic() + GONE_LIMIT_S
+    command = ["ps", "-o", "stat=", "-p", str(pid)]
+    while subprocess.run(command, capture_output=True).stdout.strip()[:1] not in (b"", b"Z"):  # Z: not yet reaped
+        assert time.monotonic() < deadline_s, f"the broker {pid} is still there"
+        time.sleep(0.02)

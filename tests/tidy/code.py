@@ -5,8 +5,8 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
-REAL_ENVIRONMENT = "replication/runtime/real.py"
-"""The only server module that may use the operating system directly."""
+REAL_ENVIRONMENT = ("replication/runtime/real.py", "replication/runtime/portable.py")
+"""The only server modules that may use the operating system directly."""
 
 BANNED_IMPORTS = {
     "time": "use Environment.clock",

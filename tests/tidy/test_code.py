@@ -13,7 +13,7 @@ def test_modules_have_docstrings():
 
 def test_server_does_io_only_through_environment():
     names = [
-        name for name in repository.python_files(*repository.SERVER_PACKAGES) if name != code.REAL_ENVIRONMENT
+        name for name in repository.python_files(*repository.SERVER_PACKAGES) if name not in code.REAL_ENVIRONMENT
     ]
     fail_on([each for name in names for each in code.environment_bypasses(name, text_of(name))])
 

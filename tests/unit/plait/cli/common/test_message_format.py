@@ -69,7 +69,7 @@ def test_a_value_is_text_or_any_json(line: bytes, value: bytes) -> None:
         b'{"value": "\\ud800"}',
         b'{"value": "x", "headers": {"a": {"base64": 5}}}',
         b'{"value": "x", "timestamp_ms": -2}',
-        pytest.param(b'{"value": %b%b}' % (b"[" * 100_000, b"]" * 100_000), id="deep nesting"),
+        pytest.param(b'{"value": %b%b}' % (b"[" * 1_000_000, b"]" * 1_000_000), id="deep nesting"),
         b'{"value_base64": "?"}',
         b'{"value": "x", "headers": 3}',
         b'{"value": "x", "timestamp_ms": "now"}',
