@@ -28,6 +28,7 @@ from plait.client import client as source
 from plait.client.consumer import Consumer as AsyncConsumer
 from plait.client.delivery import DeliveryOptions
 from plait.client.durations import Duration
+from plait.client.leases import error_text
 from plait.client.messages import Headers, Received, header_pairs
 from plait.client.messages import Leased as AsyncLeased
 from plait.client.producer import Producer as AsyncProducer
@@ -236,8 +237,8 @@ class Leased(Received):
         self._consumer._inbox.put(partial(self._inner.nack_soon, delay_s, up_to=up_to))
 
     @_copy_doc(AsyncLeased.reject_soon)
-    def reject_soon(self, *, up_to: bool = False) -> None:
-        self._consumer._inbox.put(partial(self._inner.reject_soon, up_to=up_to))
+    def reject_soon(self, *, error: str | None = None, up_to: bool = False) -> None:
+        self._consumer._inbox.put(partial(self._inner.reject_soon, error=error_text(error), up_to=up_to))
 
 
 class Consumer(_ContextWrapper[AsyncConsumer]):

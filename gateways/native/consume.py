@@ -128,7 +128,7 @@ class SessionConsumers:
 
         self._session.counters.settles += 1
         items = list(request.ranges)
-        promise = attachment.settle(request.partition, request.action, request.span_ms, items)
+        promise = attachment.settle(request.partition, request.action, request.span_ms, items, request.error)
         self._session.reply_with(correlation, promise, settled)
 
     def flow(self, request: messages.Flow) -> None:

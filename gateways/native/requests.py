@@ -15,6 +15,7 @@ from gateways.native.session import Handler, Session
 from node.broker import Fetched, GroupAssignment, Located
 from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
+from plait.wire.dead_letters import FEATURE_ERROR
 from plait.wire.errors import BadRequest, UnsupportedVersion
 from plait.wire.filters import filter_from
 from plait.wire.kinds import FEATURE_RECEIVE, FEATURE_SEEN
@@ -47,6 +48,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             messages.FEATURE_WAIT,
             messages.FEATURE_SEEK,
             messages.FEATURE_ID,
+            FEATURE_ERROR,
             messages.FEATURE_FLOW,
             FEATURE_RECEIVE,
         ],

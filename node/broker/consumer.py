@@ -21,6 +21,7 @@ from node.records.entries import Command
 from node.routing.consumer_proxy import ConsumerProxy
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
+from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
 from replication.runtime.actor import Promise, rejected
 
@@ -34,7 +35,7 @@ ProxyFactory = Callable[[int, int, int], ConsumerProxy]
 
 
 def settle_command(
-    subscription: str, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
+    subscription: str, action: str, span_ms: int, items: Sequence[tuple[int, int, int]], text: str = ""
 ) -> list[Any]:
     """Build the partition command for an action of `Attachment.settle`. Raises SettingInvalid."""
     encoded = [list(item) for item in items]
@@ -46,7 +47,7 @@ def settle_command(
         case "return":
             return [Command.RETURN.value, subscription, encoded, span_ms]
         case "reject":
-            return [Command.REJECT.value, subscription, encoded]
+            return [Command.REJECT.value, subscription, encoded, *([shorten_error(text)] if text else ())]
     if span_ms > LEASE_MS_MAX:
         raise SettingInvalid(
             f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
@@ -97,12 +98,12 @@ class Attachment:
                 structlog.get_logger("plait.node").error("request failed", exc_info=unexpected)
 
     def settle(
-        self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
+        self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]], text: str = ""
     ) -> Promise[Settled]:
         """Ack, requeue, reject or extend leased records, given as (lease id, first offset, last offset).
 
         "return" requeues after `span_ms`, "release" requeues without raising the delivery count, and "extend"
-        makes the lease end `span_ms` from now.
+        makes the lease end `span_ms` from now. "reject" records the error `text` on the dead letters.
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
@@ -111,7 +112,8 @@ class Attachment:
         ):
             action = "return"
         try:
-            command = settle_command(self._subscription, action, span_ms, items)
+            text = text if self._attachments.catalogue.features >= ACCOUNTING_FEATURE else ""
+            command = settle_command(self._subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)
         if self._suspect is not None and action != "extend":

@@ -87,7 +87,9 @@ class Command(IntEnum):
     CONFIGURE = 13
     """(subscription, [max_deliveries, dead_letters, expired_dead_letters]): set the dead-letter rules."""
     REJECT = 14
-    """(subscription, items): dead-letter or discard records that their consumer rejected."""
+    """(subscription, items, error): dead-letter or discard records that their consumer rejected. The error text is
+    optional, and needs ACCOUNTING_FEATURE.
+    """
     DROP_UNDECODABLE = 90
     """(subscription, items): like ACK, but count the records as discarded."""
     COMPACT = 55

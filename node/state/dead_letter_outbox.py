@@ -19,7 +19,7 @@ from node.delivery.record_state import OVERFLOW, REASONS, DeadLetterRange, Recor
 from node.records.cache import RecordCache
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
 from plait.wire.checks import TIMESTAMP_MS_MAX
-from plait.wire.dead_letters import SUBSCRIPTION, Death, died, unseen_deaths
+from plait.wire.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_error, unseen_deaths
 from plait.wire.delivery import ONCE, read_delivery
 from plait.wire.errors import BadRequest, BatchInvalid
 from replication.machine.interface import Range
@@ -38,6 +38,9 @@ MOVE_BYTES = 1 << 20
 # first and last sequence numbers.
 YIELD_HEADERS_MIN = 32
 """Packing a dead letter with at least this many headers yields to the event loop."""
+ERRORS_BYTES_MAX = 2 << 20
+"""The total size of an outbox's error texts beyond which new ones are cut to SHORT_ERROR_BYTES."""
+SHORT_ERROR_BYTES = 128
 EPOCHS = 1 << 15
 """Outbox epochs wrap around at this value. Targets have forgotten the earliest epochs by then."""
 SEQUENCES = 1 << 31
@@ -53,6 +56,8 @@ class OutboxEntry(NamedTuple):
     """A key of `record_state.REASONS`."""
     log_time_ms: int
     """When the records were dead-lettered."""
+    error: str = ""
+    """The text that the consumer rejected them with."""
 
 
 class DeadLetterTarget(NamedTuple):
@@ -79,19 +84,24 @@ class Outbox:
         self.moved = 0  # records moved in this epoch
         self.target = NO_TARGET
         self.records = 0  # total records in `_waiting`
+        self._error_bytes = 0  # total size of the error texts in `_waiting`
         self._waiting: deque[OutboxEntry] = deque()  # in dead-lettering order; the first entry never grows
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
-    def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int) -> None:
+    def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int, error: str = "") -> None:
         """Append dead-lettered ranges, merging adjacent ones. The first entry may be in flight, so never grows."""
         waiting = self._waiting
         for first, last, reason in dead_letters:
             self.records += last - first + 1
-            if len(waiting) > 1 and waiting[-1][1:] == (first - 1, reason, log_time_ms):
+            if self._error_bytes >= ERRORS_BYTES_MAX:
+                error = shorten_error(error, SHORT_ERROR_BYTES)
+            if len(waiting) > 1 and waiting[-1][1:] == (first - 1, reason, log_time_ms, error):
                 first = waiting.pop().first
-            waiting.append(OutboxEntry(first, last, reason, log_time_ms))
+            else:
+                self._error_bytes += len(error.encode())
+            waiting.append(OutboxEntry(first, last, reason, log_time_ms, error))
 
     def set_target(self, queue: str, version: int = 0) -> None:
         """Send pending and future dead letters to `queue`. With an empty name, the caller must discard them."""
@@ -104,7 +114,8 @@ class Outbox:
 
     def pop(self) -> Range:
         """Remove and return the oldest pending offset range, without counting it as sent."""
-        first, last, _, _ = self._waiting.popleft()
+        first, last, _, _, error = self._waiting.popleft()
+        self._error_bytes -= len(error.encode())
         self.records -= last - first + 1
         return first, last
 
@@ -131,6 +142,8 @@ class Outbox:
         head = self._waiting.popleft()
         if last < head.last:
             self._waiting.appendleft(head._replace(first=last + 1))
+        else:
+            self._error_bytes -= len(head.error.encode())
         self.moved += last - first + 1 if sent else 0
         self.records -= last - first + 1
         return True
@@ -149,10 +162,14 @@ class Outbox:
             each._replace(first=max(each.first, before)) for each in entries[keeps_head:] if each.last >= before
         )
         self._waiting = deque([*entries[:keeps_head], *cut])
+        self._recount()
+
+    def _recount(self) -> None:
         self.records = sum(each.last - each.first + 1 for each in self._waiting)
+        self._error_bytes = sum(len(each.error.encode()) for each in self._waiting)
 
     def cancel(self, limit: int, *, head: bool) -> list[Range]:
-        """Remove and return up to `limit` records from the tail, newest first.
+        """Remove and return up to `limit` records from the tail of a redrive's outbox, newest first.
 
         The head may already have been sent, so it stays unless `head` is set.
         """
@@ -172,7 +189,8 @@ class Outbox:
         return cancelled
 
     def snapshot(self) -> list[Any]:
-        return [self.moved, [list(each) for each in self._waiting], *([self.epoch] if self.epoch else ())]
+        waiting = [list(each if each.error else each[:-1]) for each in self._waiting]  # as older nodes expect
+        return [self.moved, waiting, *([self.epoch] if self.epoch else ())]
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Outbox:
@@ -182,7 +200,7 @@ class Outbox:
         outbox.epoch = epoch[0] if epoch else 0
         for first, last, *rest in waiting:
             outbox._waiting.append(OutboxEntry(first, last, *(rest or (OVERFLOW, 0))))
-            outbox.records += last - first + 1
+        outbox._recount()
         return outbox
 
 
@@ -248,7 +266,8 @@ async def pack_dead_letters(
         if not was_seen and target in (event.queue, *(each.queue for each in unseen)):
             return None
         headers = died(kept_headers(record), event, len(unseen))
-        return [*headers, (SUBSCRIPTION, origin.subscription.encode())] if origin.subscription else headers
+        optional = (SUBSCRIPTION, origin.subscription), (ERROR, head.error)
+        return [*headers, *((name, text.encode()) for name, text in optional if text)]
 
     return await pack_head(source, outbox, producer_of(origin.group, outbox.target), dead_letter_headers)
 

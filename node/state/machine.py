@@ -320,13 +320,15 @@ class PartitionState:
         """Move a command's new dead letters to their outboxes, and advance a queue's start offset."""
         for name, shared in self.shared.items():
             if shared.new_dead_letters:
-                self._outbox_of(name).add(shared.new_dead_letters, log_time_ms)
-                shared.new_dead_letters = []
+                self.collect_dead_letters(name, log_time_ms)
         self._trim_settled()
 
-    def _outbox_of(self, subscription: str) -> Outbox:
-        subscribed = self.topic_subscriptions.get(subscription)
-        return subscribed.outbox if subscribed is not None else self.outbox
+    def collect_dead_letters(self, subscription: str, log_time_ms: int, error: str = "") -> None:
+        """Move a subscription's new dead letters to its outbox, with the `error` text of their reject."""
+        shared, subscribed = self.shared[subscription], self.topic_subscriptions.get(subscription)
+        outbox = subscribed.outbox if subscribed is not None else self.outbox
+        outbox.add(shared.new_dead_letters, log_time_ms, error)
+        shared.new_dead_letters = []
 
     def trim(self, offset: int) -> None:
         """Remove a topic's records below `offset`, stopping at the first pending dead letter."""

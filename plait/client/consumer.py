@@ -30,6 +30,7 @@ from plait.client.messages import Leased
 from plait.client.partitions import current_partition_count
 from plait.client.queue_admin import CLAIM_RECORDS, claim
 from plait.wire.batch import RecordRun, iterate_run
+from plait.wire.dead_letters import FEATURE_ERROR
 from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
 from plait.wire.kinds import FEATURE_SEEN
 from plait.wire.messages import Cancel, Consume, Deliver, Ok, Ping, Settle, Settled, read_result
@@ -326,6 +327,7 @@ class Attachment:
                         settlement.action,
                         settlement.span_ms,
                         [(lease_id, first, last) for lease_id, first, last in ranges],
+                        settlement.error if settlement.error and self.connection.supports(FEATURE_ERROR) else "",
                     ),
                     partial(self._on_settle_response, settlement),
                 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from plait.client.future import Future
+from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import LeaseLost
 
 SETTLE_FRAME_RANGES_MAX = 2_000
@@ -67,6 +68,7 @@ class Settlement:
         "_frames_open",
         "_items",
         "action",
+        "error",
         "future",
         "lost",
         "partition",
@@ -75,10 +77,12 @@ class Settlement:
         "unawaited",
     )
 
-    def __init__(self, partition: int, action: str, span_ms: int = 0) -> None:
+    def __init__(self, partition: int, action: str, span_ms: int = 0, error: str = "") -> None:
         self.partition = partition
         self.action = action
         self.span_ms = span_ms
+        self.error = error
+        """The text that a reject records on the dead letters."""
         self.unawaited = False
         """Whether the batch includes a call such as `ack_soon`, whose failure `Consumer.flush` must report."""
         self.lost: list[Range] = []
@@ -154,7 +158,7 @@ class LeaseTracker:
         """The number of records whose `ack_soon`, `nack_soon` or `reject_soon` failed on a lost lease."""
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
-        self._settlements: dict[tuple[int, str, int], Settlement] = {}
+        self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
         lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)
@@ -162,7 +166,7 @@ class LeaseTracker:
         self.open_records += count
         return lease
 
-    def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> Settlement:
+    def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> Settlement:
         """Queue `action` (such as "ack") for one record. For "return" (nack), `span_ms` is the retry delay."""
         if lease.incarnation != self.incarnation:
             return lost_settlement(lease, offset, action)
@@ -178,21 +182,21 @@ class LeaseTracker:
         self.open_records -= 1
         if not lease.open_records:
             del self._leases[lease]
-        settlement = self._settlements.get((lease.partition, action, span_ms))
+        settlement = self._settlements.get((lease.partition, action, span_ms, error))
         if settlement is None:
-            settlement = self._open(lease.partition, action, span_ms)
+            settlement = self._open(lease.partition, action, span_ms, error)
         settlement.add(lease.lease_id, offset, offset)
         return settlement
 
     def settle_up_to(
-        self, lease: Lease, offset: int, action: str, span_ms: int = 0
+        self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = ""
     ) -> tuple[Settlement, list[Range]]:
         """Settle a record and all earlier deliveries from its partition. Also return the affected ranges."""
         if lease.incarnation != self.incarnation:
             return lost_settlement(lease, offset, action), [(offset, offset)]
         if offset < lease.first:
             return _covered(lease, action), []
-        settlement, settled = self._open(lease.partition, action, span_ms), []
+        settlement, settled = self._open(lease.partition, action, span_ms, error), []
         for each in list(self._leases):  # in the order of delivery
             if each.partition == lease.partition:
                 for first, last in self._take_up_to(each, offset if each is lease else each.last):
@@ -219,13 +223,13 @@ class LeaseTracker:
             del self._leases[lease]
         return taken
 
-    def settle_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
+    def settle_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> None:
         """Ack, nack or reject a record without waiting. `Consumer.flush` reports failures."""
-        self._mark_unawaited(self.settle(lease, offset, action, span_ms))
+        self._mark_unawaited(self.settle(lease, offset, action, span_ms, error))
 
-    def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
+    def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> None:
         """Ack, nack or reject a record and its partition's earlier deliveries, without waiting."""
-        self._mark_unawaited(self.settle_up_to(lease, offset, action, span_ms)[0])
+        self._mark_unawaited(self.settle_up_to(lease, offset, action, span_ms, error)[0])
 
     def _mark_unawaited(self, settlement: Settlement) -> None:
         settlement.unawaited = True
@@ -284,13 +288,20 @@ class LeaseTracker:
         self.open_records = 0
         return self.collect()
 
-    def _open(self, partition: int, action: str, span_ms: int) -> Settlement:
-        key = (partition, action, span_ms)
+    def _open(self, partition: int, action: str, span_ms: int, error: str = "") -> Settlement:
+        key = (partition, action, span_ms, error)
         settlement = self._settlements.get(key)
         if settlement is None:
-            settlement = self._settlements[key] = Settlement(partition, action, span_ms)
+            settlement = self._settlements[key] = Settlement(partition, action, span_ms, error)
             self._dirty()
         return settlement
+
+
+def error_text(error: str | None) -> str:
+    """Return the text to send for `reject(error=...)`. Raises TypeError."""
+    if not isinstance(error, str | None):
+        raise TypeError(f"error must be a str, got {type(error).__name__}. For an exception, pass repr(error).")
+    return shorten_error(error or "")
 
 
 def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:

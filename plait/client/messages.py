@@ -7,10 +7,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Unpack
 
 from plait.client.delivery import DeliveryOptions, cached_headers, duration_ms
-from plait.client.leases import Lease, Settlement, lost_settlement
+from plait.client.leases import Lease, Settlement, error_text, lost_settlement
 from plait.wire import Buffer
 from plait.wire.batch import Record
-from plait.wire.dead_letters import Death, read_deaths
+from plait.wire.dead_letters import ERROR, Death, read_deaths
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery, read_delivery
 from plait.wire.fields import I31_MAX
 from plait.wire.priority_batch import PreparedHeaders
@@ -113,6 +113,11 @@ class Received:
         return read_deaths(self._record.headers, self._namespace)
 
     @property
+    def dead_letter_error(self) -> str:
+        """The text given to `reject(error=...)` when the message was last dead-lettered, or "" if none."""
+        return self.headers.get(ERROR, b"").decode(errors="replace")
+
+    @property
     def correlation_id(self) -> str:
         """The id that matches a reply to its request, or "" if unset."""
         return self.headers.get(CORRELATION_ID, b"").decode(errors="replace")
@@ -181,16 +186,17 @@ class Leased(Received):
         """Requeue the message without waiting. See `nack` and `ack_soon`."""
         self._settle_soon("return", delay_s, up_to=up_to)
 
-    async def reject(self, *, up_to: bool = False) -> None:
+    async def reject(self, *, error: str | None = None, up_to: bool = False) -> None:
         """Move the message to the dead-letter queue, or discard it if none is configured.
 
+        The dead letter carries `error` as `dead_letter_error`. Text over 2 KiB loses its middle.
         See `ack` for `up_to` and errors.
         """
-        await self._settle("reject", up_to=up_to)
+        await self._settle("reject", up_to=up_to, error=error_text(error))
 
-    def reject_soon(self, *, up_to: bool = False) -> None:
+    def reject_soon(self, *, error: str | None = None, up_to: bool = False) -> None:
         """Reject the message without waiting. See `reject` and `ack_soon`."""
-        self._settle_soon("reject", up_to=up_to)
+        self._settle_soon("reject", up_to=up_to, error=error_text(error))
 
     async def extend(self, lease_s: float) -> None:
         """Extend the lease to `lease_s` seconds from now. Raises the same errors as `ack`."""
@@ -210,10 +216,10 @@ class Leased(Received):
 
     came_back = mark_requeued  # compatibility alias
 
-    async def _settle(self, action: str, delay_s: float = 0, *, up_to: bool = False) -> None:
+    async def _settle(self, action: str, delay_s: float = 0, *, up_to: bool = False, error: str = "") -> None:
         before = self._settled
         if before is False:
-            arguments = self.lease, self._record.offset, action, _delay_ms(delay_s)
+            arguments = self.lease, self._record.offset, action, _delay_ms(delay_s), error
             if up_to:
                 self._settled, settled = self.lease.tracker.settle_up_to(*arguments)
                 await self._settled.confirmed_all(settled)
@@ -223,12 +229,12 @@ class Leased(Received):
         elif before is not True:  # a repeated call gets the first call's result
             await before.confirmed(self._record.offset)
 
-    def _settle_soon(self, action: str, delay_s: float = 0, *, up_to: bool = False) -> None:
+    def _settle_soon(self, action: str, delay_s: float = 0, *, up_to: bool = False, error: str = "") -> None:
         if not self._settled:
             delay_ms = _delay_ms(delay_s) if delay_s else 0
             self._settled = True
             settle = self.lease.tracker.settle_up_to_soon if up_to else self.lease.tracker.settle_soon
-            settle(self.lease, self._record.offset, action, delay_ms)
+            settle(self.lease, self._record.offset, action, delay_ms, error)
 
 
 def _delay_ms(delay_s: float) -> int:

@@ -19,6 +19,8 @@ FIRST_DELIVERY = PREFIX + "first-delivery"
 EARLIER = PREFIX + "earlier"
 SUBSCRIPTION = PREFIX + "subscription"
 """Header naming the shared subscription that last dead-lettered a topic's message."""
+ERROR = PREFIX + "error"
+"""Header with the text that the consumer gave when it rejected the message. It describes the latest event only."""
 UNSEEN = PREFIX + "unseen"
 """Header counting dead-letter events since the last delivery or the publish. Omitted if fewer than two."""
 
@@ -28,6 +30,11 @@ EARLIER_DEATHS_MAX = 10
 """Maximum earlier events kept per message. The oldest are dropped."""
 WORD_BYTES_MAX = 200
 """Maximum size of a field in an earlier event, equal to the longest queue name."""
+ERROR_BYTES_MAX = 2_048
+"""Maximum size of the error text of a reject, in UTF-8."""
+FEATURE_ERROR = "error"
+"""Broker feature: SETTLE accepts the `error` text of a reject."""
+_OMITTED = " [...] "
 
 Headers = Sequence[tuple[str, bytes | None]]
 
@@ -65,6 +72,15 @@ def died(headers: Headers, death: Death, unseen_before: int = 0) -> list[tuple[s
     earlier = [(EARLIER, b"\n".join(b" ".join(line) for line in lines))] if lines else []
     unseen = [(UNSEEN, str(unseen_before + 1).encode())] if unseen_before else []
     return [*kept, *death.headers(), *unseen, *earlier]
+
+
+def shorten_error(error: str, size_bytes: int = ERROR_BYTES_MAX) -> str:
+    """Fit text into `size_bytes` of UTF-8 by cutting out its middle, since a traceback ends with its cause."""
+    encoded = error.encode(errors="backslashreplace")
+    if len(encoded) <= size_bytes:
+        return encoded.decode()
+    half = (size_bytes - len(_OMITTED)) // 2
+    return encoded[:half].decode(errors="ignore") + _OMITTED + encoded[-half:].decode(errors="ignore")
 
 
 def read_deaths(headers: Headers, namespace: str = "") -> list[Death]:

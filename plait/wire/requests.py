@@ -8,6 +8,7 @@ from functools import cache
 from operator import attrgetter
 from typing import Any, ClassVar
 
+from plait.wire.dead_letters import ERROR_BYTES_MAX
 from plait.wire.fields import (
     CORRELATION,
     I31_MAX,
@@ -26,6 +27,7 @@ from plait.wire.fields import (
     locate_target,
     mapping,
     ranges,
+    text,
     texts,
     tuples,
 )
@@ -294,6 +296,7 @@ class Settle(Request):
     """Ack, nack or reject messages, or extend their leases. Ranges are inclusive: (lease id, first, last)."""
 
     KIND = SETTLE
+    OMIT_LAST_IF = ""
     tag: int
     partition: int
     action: str
@@ -301,6 +304,8 @@ class Settle(Request):
     span_ms: int
     """The redelivery delay for "return", or the lease duration from now for "extend"."""
     ranges: Sequence[tuple[int, int, int]]
+    error: str = ""
+    """For "reject", the text to record on the dead letters. Requires FEATURE_ERROR."""
 
 
 @dataclass(slots=True)
@@ -434,7 +439,16 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("COMMIT", Commit, NAME, NAME, POSITIONS, U63),
     request("COMMITTED", Committed, NAME, NAME),
     request("CONSUME", Consume, TAG, NAME, NAME, U31, U31, mapping()),
-    request("SETTLE", Settle, TAG, U31, choice("ack", "return", "extend", "reject", "release"), U31, LEASED),
+    request(
+        "SETTLE",
+        Settle,
+        TAG,
+        U31,
+        choice("ack", "return", "extend", "reject", "release"),
+        U31,
+        LEASED,
+        text(ERROR_BYTES_MAX),
+    ),
     request("FLOW", Flow, TAG, boolean),
     request("CANCEL", Cancel, TAG, tuples("partition lease_id offset", POSITIONS_MAX)),
     request("SUBSCRIPTIONS", Subscriptions, NAME),

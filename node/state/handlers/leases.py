@@ -88,9 +88,15 @@ def extend(
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 
 
-def reject(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+def reject(
+    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], error: str = ""
+) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.reject(log_time_ms, items) if shared else _all_lost(items)
+    if shared is None:
+        return _all_lost(items)
+    settled = shared.reject(log_time_ms, items)
+    state.collect_dead_letters(subscription, log_time_ms, error)
+    return settled
 
 
 def drop_undecodable(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> None:

@@ -24,6 +24,7 @@ from plait.cli.common.options import (
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client.browse import Browsable, State
+from plait.wire.dead_letters import shorten_error
 
 T = TypeVar("T")
 OpenTarget = Callable[[Client], Awaitable[Browsable]]
@@ -123,7 +124,9 @@ def show_messages(
         if options.json:
             print_json({"messages": [message_fields(each) for each in found], "after": cursor})
         else:
-            _show([_message_row(each) for each in found], PEEK_COLUMNS, "no matching messages", cursor)
+            rows = [_message_row(each) | {"error": _error_summary(each)} for each in found]
+            columns = (*PEEK_COLUMNS, "error") if any(row["error"] for row in rows) else PEEK_COLUMNS
+            _show(rows, columns, "no matching messages", cursor)
 
     return with_client(options, work)
 
@@ -238,6 +241,11 @@ def show_trace(open_target: OpenTarget, name: str, partition: int, offset: int, 
             print(line)
 
     return with_client(options, work)
+
+
+def _error_summary(message: PeekedMessage) -> str | None:
+    """Return a dead letter's error text on one line. --json prints all of it."""
+    return shorten_error(" ".join(message.dead_letter_error.split()), 2 * VALUE_CHARACTERS) or None
 
 
 def _queue(name: str) -> OpenTarget:
