@@ -326,14 +326,14 @@ def test_ranges_merge_only_with_equal_reason_and_time() -> None:
     outbox.add([(4, 4, EXPIRED)], 6)
     found = []
     while outbox:
-        found.append(tuple(outbox.head()))
+        found.append(outbox.head()[:4])
         outbox.complete(*head(outbox))
     assert found == [(0, 0, OVERFLOW, 5), (1, 2, OVERFLOW, 5), (3, 3, EXPIRED, 5), (4, 4, EXPIRED, 6)]
 
 
 def test_old_snapshot_without_reasons_is_restored() -> None:
     outbox = Outbox.restored([7, [[1, 2], [5, 5]]])
-    assert (outbox.moved, outbox.records, tuple(outbox.head())) == (7, 3, (1, 2, OVERFLOW, 0))
+    assert (outbox.moved, outbox.records, tuple(outbox.head())) == (7, 3, (1, 2, OVERFLOW, 0, ""))
 
 
 @pytest.mark.parametrize("cold", [0, 2, 10])
