@@ -29,7 +29,7 @@ from plait.client.consumer import Consumer as AsyncConsumer
 from plait.client.delivery import DeliveryOptions
 from plait.client.durations import Duration
 from plait.client.leases import error_text
-from plait.client.messages import Headers, Received, header_pairs
+from plait.client.messages import Headers, Received, encode_message
 from plait.client.messages import Leased as AsyncLeased
 from plait.client.producer import Producer as AsyncProducer
 from plait.client.reader import Position
@@ -39,7 +39,7 @@ from plait.client.receive import ReceivedMessage as AsyncReceivedMessage
 from plait.client.shared_subscription import SharedSubscription as AsyncSharedSubscription
 from plait.client.subscription import Subscription as AsyncSubscription
 from plait.client.transaction import Transaction as AsyncTransaction
-from plait.wire import Buffer
+from plait.client.values import Text, Value
 
 PULL_RECORDS_MAX = 1_000
 """Maximum messages that a reader takes from the event loop thread at once."""
@@ -76,6 +76,19 @@ def _call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Conca
         return result
 
     update_wrapper(call, method)
+    return call
+
+
+def _warn_ignored(publish: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Warn about options that a topic ignores in the caller's thread, where the calling line is known."""
+
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        self._inner._ignored.check(kwargs)
+        if isinstance(messages := args[0] if args else kwargs.get("messages"), list | tuple):
+            self._inner._ignored.check_messages(messages)
+        return publish(self, *args, **kwargs)
+
+    update_wrapper(call, publish)
     return call
 
 
@@ -170,17 +183,19 @@ class Producer(_ContextWrapper[AsyncProducer]):
     @_copy_doc(AsyncProducer.send)
     def send(
         self,
-        value: Buffer | None,
-        key: Buffer | None = None,
+        value: Value | None,
+        key: Text | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> None:
-        if delivery:
-            headers = header_pairs(headers, delivery)
-        if type(value) is not bytes and isinstance(value, bytearray | memoryview):
-            value = bytes(value)  # the caller may modify its buffer before the event loop reads it
+        if type(value) is not bytes or key is not None or headers is not None or delivery:
+            # Encode now: the caller may modify its objects before the event loop reads them.
+            value, key, pairs = encode_message(value, key, headers, delivery)
+            headers = pairs or None
+            if delivery:
+                self._inner._ignored.check(delivery)
         self._inbox.put((value, key, headers, timestamp_ms, partition))
 
     @_copy_doc(AsyncProducer.flush)
@@ -233,7 +248,7 @@ class Leased(Received):
         self._consumer._inbox.put(partial(self._inner.ack_soon, up_to=True) if up_to else self._inner.ack_soon)
 
     @_copy_doc(AsyncLeased.nack_soon)
-    def nack_soon(self, delay_s: float = 0, *, up_to: bool = False) -> None:
+    def nack_soon(self, delay_s: Duration = 0, *, up_to: bool = False) -> None:
         self._consumer._inbox.put(partial(self._inner.nack_soon, delay_s, up_to=up_to))
 
     @_copy_doc(AsyncLeased.reject_soon)
@@ -410,8 +425,8 @@ class Topic(_Wrapped[source.Topic]):
         wrapper: Any = Consumer if shared else Subscription
         return wrapper(self._portal, inner)  # type: ignore[no-any-return]  # one of the two
 
-    publish = _call(source.Topic.publish)
-    publish_many = _call(source.Topic.publish_many)
+    publish = _warn_ignored(_call(source.Topic.publish))
+    publish_many = _warn_ignored(_call(source.Topic.publish_many))
     producer = _make(source.Topic.producer, Producer)
     read = _make(source.Topic.read, Reader)
     shared_subscription = _make(source.Topic.shared_subscription, SharedSubscription)
@@ -444,16 +459,16 @@ class Transaction(_ContextWrapper[AsyncTransaction]):
     def publish(
         self,
         to: Queue | Topic,
-        value: Buffer,
+        value: Value | None,
         *,
-        key: Buffer | None = None,
+        key: Text | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> None:
-        if delivery:
-            headers = header_pairs(headers, delivery)
+        value, key, headers = encode_message(value, key, headers, delivery)
+        to._inner._ignored.check(delivery)
         publish = partial(self._inner.publish, key=key, headers=headers, timestamp_ms=timestamp_ms)
         self._portal.call(partial(publish, to._inner, value, partition=partition))
 

@@ -5,7 +5,7 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 import cbor2
@@ -88,16 +88,15 @@ class Topics:
     # Validation. These methods change nothing, and raise PlaitError for an invalid command.
 
     def check_create(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
-        """Return the topic if an identical one exists, or else the kind and settings to create."""
+        """Return the topic if it exists and has the settings named, or else the kind and settings to create."""
         kind = check_kind(command.kind)
         (check_topic_name if kind == "topic" else check_queue_name)(command.name)
         settings = settings_from(kind, command.settings)
         _check_dead_letter(command.name, settings)
         existing = self._by_name.get(command.name)
         if existing is not None:
-            if existing.kind == kind and existing.settings == settings:
-                return existing
-            raise AlreadyExists(_difference(existing, kind, settings))
+            _check_declaration(existing, kind, settings, command.settings)
+            return existing
         if len(self._topics) >= TOPICS_MAX or len(self._by_group) + settings.partitions > PARTITIONS_TOTAL_MAX:
             raise LimitReached(
                 f"{command.name} was not created: a cluster has at most {TOPICS_MAX:,} topics and queues and "
@@ -216,11 +215,26 @@ def _check_dead_letter(name: str, settings: Settings) -> None:
         raise SettingInvalid(f"setting dead_letter: {name} cannot receive its own dead letters")
 
 
-def _difference(existing: Topic, kind: Kind, settings: Settings) -> str:
+def _check_declaration(existing: Topic, kind: Kind, settings: Settings, named: Collection[str]) -> None:
+    """Raise AlreadyExists if the kind, the owning connection or a named setting differs.
+
+    Neither outcome changes the catalogue, so nodes that compare all settings reach the same state.
+    """
     if existing.kind != kind:
-        return f"{existing.name} is a {existing.kind}; no {kind} of that name was created"
+        raise AlreadyExists(f"{existing.name} is a {existing.kind}; no {kind} of that name was created")
     current, requested = settings_to_mapping(existing.settings), settings_to_mapping(settings)
-    differing = [
-        f"{key} is {current[key]!r}, not {value!r}" for key, value in requested.items() if current[key] != value
-    ]
-    return f"{kind} {existing.name} exists with other settings: {', '.join(differing)}; nothing was changed"
+    keys = [key for key in current if (key in named or key == "exclusive") and current[key] != requested[key]]
+    if keys:
+        differences = ", ".join(f"{key} is {current[key]!r}, not {requested[key]!r}" for key in keys)
+        fixes = "; ".join(dict.fromkeys(_fix(kind, key) for key in keys))
+        raise AlreadyExists(
+            f"{kind} {existing.name} exists with other settings: {differences}; nothing was changed: {fixes}"
+        )
+
+
+def _fix(kind: Kind, key: str) -> str:
+    if key == "exclusive":
+        return "exclusive is fixed at creation, so choose another name"
+    if key in ("partitions", "replicas"):
+        return f"omit {key}, or change it with `plait {kind} resize` or `client.resize`"
+    return f"omit the setting, or change it with `plait {kind} set` or `client.change`"

@@ -219,29 +219,21 @@ class Accumulator:
 
     def add(
         self,
-        value: Buffer | None,
-        key: Buffer | None,
+        value: bytes | None,
+        key: bytes | None,
         headers: Sequence[tuple[str, Buffer | None]],
         timestamp_ms: int | None,
         partition: int | None,
     ) -> tuple[OpenBatch, int]:
         """Add a record to its partition's open batch. Return the batch and the record's insertion index.
 
-        Raises RecordTooLarge, TypeError, or NotFound for an unknown partition.
+        Raises RecordTooLarge, or NotFound for an unknown partition.
         """
         if self.closed:
             raise self._connection.fatal or closed_error()
-        key = None if key is None else _to_bytes(key, "key")
-        if value is not None or key is None:  # a key without a value is a tombstone
-            value = _to_bytes(value, "value")
-        size_bytes = len(value or b"") + RECORD_OVERHEAD_BYTES + (len(key) if key else 0)
-        if type(headers) is PreparedHeaders:
-            size_bytes += headers.size_bytes + HEADER_OVERHEAD_BYTES * len(headers)
-        elif headers:
-            check_header_count(len(headers))
-            for name, content in headers:
-                size_bytes += len(name.encode()) + len(content or b"") + HEADER_OVERHEAD_BYTES
-        self._check_size(size_bytes)
+        size_bytes = record_size(value, key, headers)
+        self.check_size(size_bytes)
+        size_bytes += RECORD_OVERHEAD_BYTES
         routing_key = key if key is not None else self.partition_key(headers)
         buffer = self._buffer_for(routing_key, partition)
         batch = buffer.open
@@ -536,10 +528,10 @@ class Accumulator:
         self.buffered_bytes += batch.size_bytes
         buffer.sequencer.add(batch)
 
-    def _check_size(self, size_bytes: int) -> None:
+    def check_size(self, size_bytes: int) -> None:
+        """Raise RecordTooLarge if a `record_size` is over the broker's limit."""
         welcome = self._connection.welcome
         limit = welcome.limits.get("max_record_bytes") if welcome is not None else None
-        size_bytes -= RECORD_OVERHEAD_BYTES
         if type(limit) is int and size_bytes > limit:
             raise RecordTooLarge(
                 f"A record of {size_bytes} bytes is over the broker's limit of {limit} bytes; it was not "
@@ -557,11 +549,13 @@ def _wait_ms(via: Connection, batch: Batch) -> int:
     return max(0, int(left_s * 1_000))
 
 
-def _to_bytes(content: Buffer | None, field: str) -> bytes:
-    if type(content) is bytes:
-        return content
-    if isinstance(content, bytes | bytearray | memoryview):
-        return bytes(content)  # the caller may modify its buffer before the batch is encoded
-    raise TypeError(
-        f"{field} must be bytes, got {type(content).__name__}: encode it first, for example text.encode()"
-    )
+def record_size(value: bytes | None, key: bytes | None, headers: Sequence[tuple[str, Buffer | None]]) -> int:
+    """Return the size that counts against record size limits. Raises BatchInvalid for too many headers."""
+    size_bytes = len(value or b"") + (len(key) if key else 0)
+    if type(headers) is PreparedHeaders:
+        size_bytes += headers.size_bytes + HEADER_OVERHEAD_BYTES * len(headers)
+    elif headers:
+        check_header_count(len(headers))
+        for name, content in headers:
+            size_bytes += len(name.encode()) + len(content or b"") + HEADER_OVERHEAD_BYTES
+    return size_bytes

@@ -11,9 +11,10 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
+from plait.client.durations import Duration, seconds
 from plait.client.messages import Received
 from plait.client.partitions import current_partition_count
-from plait.wire import Buffer
+from plait.client.values import Text, encode_text
 from plait.wire.batch import Record
 from plait.wire.browse import Peek, Pending
 from plait.wire.browse import Trace as TraceRequest
@@ -169,7 +170,7 @@ class Browsable:
         *,
         order: Literal["offset", "delivery"] = "offset",
         state: State | None = None,
-        header: str | tuple[str, Buffer] | None = None,
+        header: str | tuple[str, Text] | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         from_offset: int = 0,
@@ -197,7 +198,7 @@ class Browsable:
         def build_request(number: int, priority: int, offset: int, remaining: int) -> Request:
             return Peek(
                 *(0, self.name, number, self._subscription, order, priority, offset, remaining, state or "", name),
-                None if value is None else bytes(value),
+                None if value is None else encode_text(value, "a header value"),
                 0 if since is None else _ms(since),
                 I63_MAX if until is None else _ms(until),
             )
@@ -212,7 +213,7 @@ class Browsable:
         limit: int = PAGE_ITEMS,
         *,
         consumer: str | None = None,
-        idle_s: float = 0,
+        idle_s: Duration = 0,
         partition: int | None = None,
         after: str | None = None,
     ) -> Page[PendingRange]:
@@ -223,7 +224,7 @@ class Browsable:
 
         Raises NotFound or BadRequest.
         """
-        idle_ms = round(idle_s * 1_000)
+        idle_ms = round(seconds(idle_s) * 1_000)
 
         def build_request(number: int, _: int, offset: int, remaining: int) -> Request:
             return Pending(0, self.name, number, self._subscription, offset, remaining, consumer or "", idle_ms)

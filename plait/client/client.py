@@ -14,10 +14,11 @@ from plait.client.accumulator import (
 )
 from plait.client.address import parse_addresses
 from plait.client.connection import Connection
-from plait.client.dead_letter import check_dead_letter, warn_if_missing
+from plait.client.dead_letter import plain_settings, warn_if_missing
 from plait.client.destination import Description as Description
 from plait.client.destination import Kind
 from plait.client.destination import Receipt as Receipt
+from plait.client.durations import Duration
 from plait.client.environment import ClientEnvironment
 from plait.client.leaders import LeaderPool
 from plait.client.queue import Backlog as Backlog
@@ -75,7 +76,7 @@ class Client:
 
         Settings include `lease_ms`, `max_backlog_records`, `overflow`, `dead_letter` and `partitions`.
 
-        Raises NotFound if the queue is missing and `create` is false, AlreadyExists if it has different settings,
+        Raises NotFound if the queue is missing and `create` is false, AlreadyExists if a given setting differs,
         WrongKind if the name belongs to a topic, NameInvalid or SettingInvalid.
         """
         return Queue(self, await self._get_or_create("queue", name, create, settings))
@@ -115,7 +116,7 @@ class Client:
         Use `resize` for `partitions` and `replicas`. Raises NotFound or SettingInvalid without changing anything.
         Raises OutcomeUnknown if the settings are stored but an unreachable partition may not have applied them.
         """
-        check_dead_letter(settings)
+        settings = plain_settings(settings)
         result = await self._connection.request(lambda: Change(0, name, settings), Described)
         warn_if_missing(result.description, name, settings)
         return _description(result.description)
@@ -136,14 +137,14 @@ class Client:
         return (await self._connection.request(lambda: ClusterSettings(0), Listed)).items
 
     async def change_cluster_settings(
-        self, values: Mapping[str, int | None], *, reset: Sequence[str] = ()
+        self, values: Mapping[str, Duration | None], *, reset: Sequence[str] = ()
     ) -> Sequence[dict[str, Any]]:
         """Update cluster-wide settings, restore the defaults of those in `reset`, and return all settings.
 
         Raises SettingInvalid, or Unavailable while a node's version does not support a setting. Neither error
         changes anything.
         """
-        arguments = dict(values), list(reset)
+        arguments = plain_settings(values), list(reset)
         return (await self._connection.request(lambda: ChangeClusterSettings(0, *arguments), Listed)).items
 
     async def delete(self, name: str) -> None:
@@ -158,7 +159,7 @@ class Client:
             if (accumulator := self._accumulators.pop(name, None)) is not None:
                 accumulator.close()
 
-    def transaction(self, name: str, *, timeout_s: float = TRANSACTION_S) -> Transaction:
+    def transaction(self, name: str, *, timeout_s: Duration = TRANSACTION_S) -> Transaction:
         """Publish and acknowledge atomically: `async with client.transaction("worker-7") as transaction:`.
 
         `name` is the transactional id and should be stable across restarts. Beginning a transaction aborts any
@@ -219,7 +220,7 @@ class Client:
         self._connection.closed = True
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
-        check_dead_letter(settings)
+        settings = plain_settings(settings)
         if not create and settings:
             raise SettingInvalid(
                 "Settings cannot be combined with `create=False`. Omit one, or use `change` to update settings."

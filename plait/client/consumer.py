@@ -539,7 +539,7 @@ class Consumer:
     async def claim(
         self,
         *,
-        idle_s: float | None = None,
+        idle_s: Duration | None = None,
         offsets: Iterable[tuple[int, int]] | None = None,
         limit: int = CLAIM_RECORDS,
         counts: bool = True,
@@ -566,7 +566,7 @@ class Consumer:
                 attachment.connection, attachment.queue, self._partitions
             )
         self._attachment.has_claimed = True
-        return await claim(self._attachment, self._partitions, positions, idle_s or 0, limit, counts)
+        return await claim(self._attachment, self._partitions, positions, seconds(idle_s or 0), limit, counts)
 
     async def flush(self) -> None:
         """Wait until all acks, nacks and rejects so far, including those from `ack_soon`, are durable.

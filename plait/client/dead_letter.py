@@ -1,11 +1,13 @@
-"""Client-side checks of the `dead_letter` setting."""
+"""Conversion of settings to their wire form, and checks of the `dead_letter` setting."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Any
+from datetime import timedelta
+from typing import Any, Protocol
 
+from plait.client.destination import Destination
 from plait.wire.errors import SettingInvalid
 
 # Not `warnings.warn`: creating the dead-letter queue second is valid, and must not raise under `-W error`.
@@ -16,11 +18,26 @@ class SettingTypeError(SettingInvalid, TypeError):
     """A setting has the wrong type. Existing programs catch this as either SettingInvalid or TypeError."""
 
 
-def check_dead_letter(settings: Mapping[str, Any]) -> None:
-    """Raise SettingInvalid if `dead_letter` is not a name, for example a `Queue` object."""
-    value = settings.get("dead_letter")
-    if value is not None and not isinstance(value, str):
-        raise SettingTypeError(f"dead_letter must be a queue name, got {type(value).__name__}.")
+class Named(Protocol):
+    """A `Queue` or `Topic`, async or blocking."""
+
+    @property
+    def name(self) -> str: ...
+
+
+def plain_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Replace each timedelta by milliseconds, and a `dead_letter` object by its name. Raises SettingInvalid."""
+    plain = dict(settings)
+    for name, value in settings.items():
+        if isinstance(value, timedelta):
+            if not name.endswith("_ms"):
+                raise SettingTypeError(f"{name} does not take a timedelta; only settings that end in _ms do.")
+            plain[name] = round(value / timedelta(milliseconds=1))
+        elif name == "dead_letter" and value is not None and not isinstance(value, str):
+            if not isinstance(getattr(value, "_inner", value), Destination):  # blocking objects wrap async ones
+                raise SettingTypeError(f"dead_letter must be a queue or its name, got {type(value).__name__}.")
+            plain[name] = value.name
+    return plain
 
 
 def warn_if_missing(response: Mapping[str, Any], source: str, settings: Mapping[str, Any]) -> None:

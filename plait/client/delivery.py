@@ -5,10 +5,12 @@ For example, `delay_s=60` becomes the header ("plait.delay", b"60000").
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Any, TypedDict, cast
 
+from plait.client.durations import Duration, seconds
+from plait.client.values import CONTENT_TYPE, encode_text
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, TIME_MS_MAX, Delivery
 from plait.wire.errors import BadRequest
 from plait.wire.priority_batch import PreparedHeaders
@@ -18,13 +20,13 @@ HEADER_CACHE_MAX = 1_024
 
 
 class DeliveryOptions(TypedDict, total=False):
-    """Per-message options for queues. Topics store these options but do not act on them."""
+    """Per-message options. Only queues act on delay, expiry, priority, group and deduplication; topics warn."""
 
-    delay_s: float
+    delay_s: Duration
     """Delivery delay in seconds, counted from when the message is stored. 0 overrides the queue's delay."""
     deliver_at: datetime
     """Earliest delivery time. A naive datetime means local time."""
-    ttl_s: float
+    ttl_s: Duration
     """Message TTL in seconds, counted from when the message becomes available."""
     expires_at: datetime
     """Expiry time, after which the message is not delivered."""
@@ -38,6 +40,8 @@ class DeliveryOptions(TypedDict, total=False):
     """An id that matches a reply to its request. The broker does not interpret it."""
     reply_to: str
     """The queue to send replies to. The broker does not interpret it."""
+    content_type: str
+    """The value's media type. Defaults to "application/json" for values that the SDK encodes as JSON."""
 
 
 def cached_headers(options: DeliveryOptions) -> PreparedHeaders:
@@ -62,6 +66,8 @@ def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
         types, expected = _TYPES[name]
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
             raise TypeError(f"{name} must be {expected}, got {value!r}")
+        if isinstance(value, str):
+            encode_text(value, name)
     delivery = Delivery(
         deliver_at_ms=_time_ms(options.get("deliver_at")),
         delay_ms=duration_ms("delay_s", options.get("delay_s")),
@@ -71,17 +77,22 @@ def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
         group=options.get("group") or "",
         dedup=options.get("dedup_id") or "",
     )
-    reply_headers = ((CORRELATION_ID, options.get("correlation_id")), (REPLY_TO, options.get("reply_to")))
-    return [*delivery.headers(), *((name, text.encode()) for name, text in reply_headers if text is not None)]
+    text_headers = (
+        (CORRELATION_ID, options.get("correlation_id")),
+        (REPLY_TO, options.get("reply_to")),
+        (CONTENT_TYPE, options.get("content_type")),
+    )
+    return [*delivery.headers(), *((name, text.encode()) for name, text in text_headers if text is not None)]
 
 
-def duration_ms(name: str, seconds: float | None, max_ms: int = TIME_MS_MAX) -> int | None:
+def duration_ms(name: str, duration: Duration | None, max_ms: int = TIME_MS_MAX) -> int | None:
     """Convert a duration to milliseconds. Raises BadRequest if it is out of range."""
-    if seconds is None:
+    if duration is None:
         return None
-    if not 0 <= seconds * 1_000 <= max_ms:  # also rejects NaN
-        raise BadRequest(f"{name} must be a number of seconds from 0 to {max_ms // 1_000:,}, got {seconds}.")
-    return round(seconds * 1_000)
+    duration_s = seconds(duration)
+    if not 0 <= duration_s * 1_000 <= max_ms:  # also rejects NaN
+        raise BadRequest(f"{name} must be a number of seconds from 0 to {max_ms // 1_000:,}, got {duration_s}.")
+    return round(duration_s * 1_000)
 
 
 def _time_ms(when: datetime | None) -> int:
@@ -90,13 +101,13 @@ def _time_ms(when: datetime | None) -> int:
 
 
 _NAMES = sorted(DeliveryOptions.__annotations__)
-_SECONDS = ((int, float), "a number of seconds")
+_SECONDS = ((int, float, timedelta), "a number of seconds or a timedelta")
 _DATETIME = (datetime, "a datetime")
 _TEXT = (str, "text")
 _TYPES: dict[str, tuple[Any, str]] = {
     **dict.fromkeys(("delay_s", "ttl_s"), _SECONDS),
     **dict.fromkeys(("deliver_at", "expires_at"), _DATETIME),
-    **dict.fromkeys(("group", "dedup_id", "correlation_id", "reply_to"), _TEXT),
+    **dict.fromkeys(("group", "dedup_id", "correlation_id", "reply_to", "content_type"), _TEXT),
     "priority": (int, "an integer"),
 }
 """Each option's accepted types, and their description for error messages."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from anyio.lowlevel import checkpoint
@@ -18,12 +19,15 @@ from plait.client.accumulator import (
     Compression,
     OpenBatch,
 )
+from plait.client.bulk import Encoded, Publishable, check_many, encode_all, encode_one
 from plait.client.connection import Connection
 from plait.client.delivery import DeliveryOptions
-from plait.client.messages import Headers, Message, Received, header_pairs
+from plait.client.durations import Duration, seconds
+from plait.client.ignored_options import IgnoredOptions
+from plait.client.messages import Headers, Message, encode_message
 from plait.client.producer import Producer
-from plait.wire import Buffer
-from plait.wire.errors import NotFound, PlaitError, SettingInvalid
+from plait.client.values import Text, Value
+from plait.wire.errors import NotFound, PlaitError, RecordTooLarge, SettingInvalid
 
 if TYPE_CHECKING:
     from plait.client.client import Client
@@ -74,18 +78,22 @@ class Destination:
         self.settings = description.settings
         self._client = client
         self._connection: Connection = client._connection
+        self._ignored = IgnoredOptions(self.name, is_topic=description.kind == "topic")
 
     async def publish(
         self,
-        value: Buffer | None,
+        value: Value | None,
         *,
-        key: Buffer | None = None,
+        key: Text | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> Receipt:
         """Publish one message and return its position once it is durable.
+
+        Bytes are sent unchanged and text as UTF-8. A dict, list, dataclass, msgspec Struct or pydantic model is
+        sent as JSON. A value that cannot be encoded raises TypeError or ValueError.
 
         `key` or `partition` selects the partition. A key with `value=None` is a tombstone. `timestamp_ms` is in
         Unix milliseconds. For delay, TTL and priority, see `DeliveryOptions`.
@@ -96,11 +104,14 @@ class Destination:
         Raises Overloaded if backpressure lasts until the deadline, RecordTooLarge, StorageFull, TimedOut (not
         stored), or OutcomeUnknown (no response by the deadline, so possibly stored).
         """
+        data, key, pairs = encode_message(value, key, headers, delivery)
+        if delivery:
+            self._ignored.check(delivery)
         accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()
         await accumulator.wait_for_space()
-        batch, number = accumulator.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
+        batch, number = accumulator.add(data, key, pairs, timestamp_ms, partition)
         batch.awaited = True
         accumulator.send_soon(batch)
         await batch.future.wait_done()
@@ -114,35 +125,40 @@ class Destination:
         offset = stored.base_offset + batch.encoded_index(number)
         return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
 
-    async def publish_many(self, messages: Iterable[Buffer | Message | Received]) -> int:
+    async def publish_many(self, messages: Iterable[Publishable]) -> int:
         """Publish messages in batches and return their count once all are durable.
+
+        A list or other collection is validated first, so one invalid or oversized message means that none is sent.
+        An iterator is validated as it is read, and the messages before an invalid one are still sent.
 
         Raises a failed message's error (see `publish`). Its `details["stored"]` counts the stored messages.
         """
+        check_many(messages)
+        records: Iterable[Encoded]
+        if isinstance(messages, Collection):
+            self._ignored.check_messages(messages)
+            records, largest_bytes = await encode_all(messages, self.arranged)
+            await self._check_size(largest_bytes)
+        else:
+            records = map(self._encode_streamed, messages)
         accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
         batches: dict[OpenBatch, list[int]] = {}  # insertion indexes; other calls may share a batch
         count = 0
-        for message in messages:
-            if accumulator.is_full:
-                await accumulator.wait_for_space()
-            if isinstance(message, Message):
-                pairs = header_pairs(message.headers, message.delivery)
-                batch, number = accumulator.add(message.value, message.key, pairs, message.timestamp_ms, None)
-            elif isinstance(message, Received):
-                items = [(name, value or b"") for name, value in message.header_items]
-                value = message.value if message.has_value or message.key is None else None
-                batch, number = accumulator.add(value, message.key, items, message.timestamp_ms, None)
-            else:
-                batch, number = accumulator.add(message, None, (), None, None)
-            count += 1
-            if batch in batches:
-                batches[batch].append(number)
-            else:
-                batch.awaited = True
-                batches[batch] = [number]
-                await checkpoint()  # yield once per batch so that other tasks can run
-        for batch in batches:
-            accumulator.send_soon(batch)
+        try:
+            for value, key, headers, timestamp_ms in records:
+                if accumulator.is_full:
+                    await accumulator.wait_for_space()
+                batch, number = accumulator.add(value, key, headers, timestamp_ms, None)
+                count += 1
+                if batch in batches:
+                    batches[batch].append(number)
+                else:
+                    batch.awaited = True
+                    batches[batch] = [number]
+                    await checkpoint()  # yield once per batch so that other tasks can run
+        finally:
+            for batch in batches:
+                accumulator.send_soon(batch)
         for batch in batches:
             await batch.future.wait_done()
         errors = [error for batch, numbers in batches.items() for error in batch.errors_of(numbers)]
@@ -155,6 +171,31 @@ class Destination:
             raise error
         return count
 
+    def _encode_streamed(self, message: Publishable) -> Encoded:
+        if isinstance(message, Message) and message.delivery:
+            self._ignored.check(message.delivery)
+        return encode_one(message)
+
+    async def _check_size(self, size_bytes: int) -> None:
+        """Raise RecordTooLarge if a record is over the broker's limit or this topic's or queue's own."""
+        limit = self.settings.get("max_record_bytes")
+        if limit is not None and size_bytes > limit:  # an operator may have raised the limit since
+            self.settings = (await self.describe()).settings
+            limit = self.settings.get("max_record_bytes")
+        if limit is not None and size_bytes > limit:
+            raise RecordTooLarge(
+                f"A record of {size_bytes} bytes is over the limit of {limit} bytes of {self.name!r}; no message "
+                "was sent. Split it, or raise max_record_bytes.",
+                limit_bytes=limit,
+                size_bytes=size_bytes,
+                stored=0,
+            )
+        try:
+            self._client._accumulator(self.name, self.partitions, self.arranged).check_size(size_bytes)
+        except RecordTooLarge as error:
+            error.details["stored"] = 0
+            raise
+
     async def _refresh_partitions(self) -> None:
         """Reload the partition count, in case the topic or queue was recreated with fewer partitions."""
         with suppress(PlaitError):
@@ -163,12 +204,12 @@ class Destination:
     def producer(
         self,
         *,
-        linger_ms: float = 5,
+        linger_ms: Duration = 5,
         batch_bytes: int = BATCH_BYTES,
         buffer_bytes_max: int = BUFFER_BYTES_MAX,
         compression: Compression = "none",
         idempotent: bool = True,
-        deadline_s: float | None = None,
+        deadline_s: Duration | None = None,
     ) -> Producer:
         """Create a buffered, pipelined producer: `async with topic.producer() as producer:`.
 
@@ -183,16 +224,16 @@ class Destination:
         if not 1 <= batch_bytes <= BATCH_BYTES_MAX:
             raise SettingInvalid(f"batch_bytes must be from 1 to {BATCH_BYTES_MAX}, got {batch_bytes}.")
         options = AccumulatorOptions(
-            linger_s=linger_ms / 1000,
+            linger_s=seconds(linger_ms) if isinstance(linger_ms, timedelta) else linger_ms / 1000,
             batch_bytes=batch_bytes,
             buffer_bytes_max=max(buffer_bytes_max, batch_bytes),
             compression=compression,
             idempotent=idempotent,
-            deadline_s=self._connection.deadline_s if deadline_s is None else deadline_s,
+            deadline_s=self._connection.deadline_s if deadline_s is None else seconds(deadline_s),
             group_by_priority=self.arranged,
         )
         leaders = self._client._leaders
-        return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options))
+        return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options), self._ignored)
 
     async def change(self, /, **settings: Any) -> Description:
         """Update this topic's or queue's settings. See `Client.change`."""

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Unpack
+from typing import Any, TypeVar, Unpack, overload
 
 from plait.client.delivery import DeliveryOptions, cached_headers, duration_ms
+from plait.client.durations import Duration
 from plait.client.leases import Lease, Settlement, error_text, lost_settlement
-from plait.wire import Buffer
+from plait.client.values import CONTENT_TYPE, Text, Value, decode_json, encode_text, encode_value
 from plait.wire.batch import Record
 from plait.wire.dead_letters import ERROR, Death, read_deaths
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery, read_delivery
 from plait.wire.fields import I31_MAX
 from plait.wire.priority_batch import PreparedHeaders
 
-Headers = Mapping[str, Buffer | None] | Iterable[tuple[str, Buffer | None]]
+Headers = Mapping[str, Text | None] | Iterable[tuple[str, Text | None]]
 """Message headers: a mapping, or (name, value) pairs if names repeat. Order is preserved, and a value may be None.
 """
+HeaderPairs = tuple[tuple[str, bytes | None], ...]
+T = TypeVar("T")
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -34,9 +37,9 @@ class Message:
 
     def __init__(
         self,
-        value: Buffer | None,
+        value: Value | None,
         *,
-        key: Buffer | None = None,
+        key: Text | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
         **delivery: Unpack[DeliveryOptions],
@@ -48,7 +51,7 @@ class Message:
         self.timestamp_ms = timestamp_ms
 
     def __repr__(self) -> str:
-        value = None if self.value is None else bytes(self.value)
+        value = bytes(self.value) if isinstance(self.value, bytearray | memoryview) else self.value
         return f"Message({value!r}, key={self.key!r})"
 
 
@@ -66,6 +69,31 @@ class Received:
     def value(self) -> bytes:
         """The payload, or b"" for a tombstone (see `has_value`)."""
         return self._record.value or b""
+
+    @property
+    def text(self) -> str:
+        """The payload decoded as UTF-8. Raises ValueError if it is not UTF-8."""
+        return self.value.decode()
+
+    @overload
+    def json(self, into: type[T], /) -> T: ...
+
+    @overload
+    def json(self, into: Any = ..., /) -> Any: ...
+
+    def json(self, into: Any = Any, /) -> Any:
+        """Parse the payload as JSON, whatever its content type: `message.json()` or `message.json(Order)`.
+
+        `into` is a dataclass, msgspec Struct, pydantic model or annotation such as `list[int]`. Raises ValueError
+        if the payload is not JSON or does not match the type.
+        """
+        return decode_json(self.value, into)
+
+    @property
+    def content_type(self) -> str:
+        """The payload's media type from the `content-type` header, or "" if unset."""
+        values = [value or b"" for name, value in self._record.headers if name.lower() == CONTENT_TYPE]
+        return values[-1].decode(errors="replace") if values else ""
 
     @property
     def has_value(self) -> bool:
@@ -175,14 +203,14 @@ class Leased(Received):
         """
         self._settle_soon("ack", up_to=up_to)
 
-    async def nack(self, delay_s: float = 0, *, up_to: bool = False) -> None:
+    async def nack(self, delay_s: Duration = 0, *, up_to: bool = False) -> None:
         """Requeue the message at its original position, after `delay_s` seconds (at most 24 days).
 
         See `ack` for `up_to` and errors. An invalid delay raises BadRequest and leaves the message leased.
         """
         await self._settle("return", delay_s, up_to=up_to)
 
-    def nack_soon(self, delay_s: float = 0, *, up_to: bool = False) -> None:
+    def nack_soon(self, delay_s: Duration = 0, *, up_to: bool = False) -> None:
         """Requeue the message without waiting. See `nack` and `ack_soon`."""
         self._settle_soon("return", delay_s, up_to=up_to)
 
@@ -198,7 +226,7 @@ class Leased(Received):
         """Reject the message without waiting. See `reject` and `ack_soon`."""
         self._settle_soon("reject", up_to=up_to, error=error_text(error))
 
-    async def extend(self, lease_s: float) -> None:
+    async def extend(self, lease_s: Duration) -> None:
         """Extend the lease to `lease_s` seconds from now. Raises the same errors as `ack`."""
         lease_ms = duration_ms("lease_s", lease_s, I31_MAX) or 0
         await self.lease.tracker.extend(self.lease, self._record.offset, lease_ms)
@@ -216,7 +244,7 @@ class Leased(Received):
 
     came_back = mark_requeued  # compatibility alias
 
-    async def _settle(self, action: str, delay_s: float = 0, *, up_to: bool = False, error: str = "") -> None:
+    async def _settle(self, action: str, delay_s: Duration = 0, *, up_to: bool = False, error: str = "") -> None:
         before = self._settled
         if before is False:
             arguments = self.lease, self._record.offset, action, _delay_ms(delay_s), error
@@ -229,7 +257,7 @@ class Leased(Received):
         elif before is not True:  # a repeated call gets the first call's result
             await before.confirmed(self._record.offset)
 
-    def _settle_soon(self, action: str, delay_s: float = 0, *, up_to: bool = False, error: str = "") -> None:
+    def _settle_soon(self, action: str, delay_s: Duration = 0, *, up_to: bool = False, error: str = "") -> None:
         if not self._settled:
             delay_ms = _delay_ms(delay_s) if delay_s else 0
             self._settled = True
@@ -237,26 +265,49 @@ class Leased(Received):
             settle(self.lease, self._record.offset, action, delay_ms, error)
 
 
-def _delay_ms(delay_s: float) -> int:
+def _delay_ms(delay_s: Duration) -> int:
     return duration_ms("delay_s", delay_s, I31_MAX) or 0
 
 
-def header_pairs(headers: Headers | None, delivery: DeliveryOptions) -> tuple[tuple[str, Buffer | None], ...]:
+def encode_message(
+    value: Value | None, key: Text | None, headers: Headers | None, delivery: DeliveryOptions
+) -> tuple[bytes | None, bytes | None, HeaderPairs]:
+    """Return a message's value, key and headers as bytes. Raises TypeError, ValueError or BadRequest."""
+    if key is not None and type(key) is not bytes:
+        key = encode_text(key, "key")
+    if type(value) is bytes or (value is None and key is not None):  # a key without a value is a tombstone
+        return value, key, header_pairs(headers, delivery) if headers or delivery else ()
+    data, content_type = encode_value(value)
+    if content_type is not None and delivery.get("content_type") is None:
+        headers = _pairs(headers) if headers else ()
+        if not any(name.lower() == CONTENT_TYPE for name, _ in headers):
+            delivery = {**delivery, "content_type": content_type}
+    return data, key, header_pairs(headers, delivery)
+
+
+def header_pairs(headers: Headers | None, delivery: DeliveryOptions) -> HeaderPairs:
     """Combine headers and delivery options into (name, value) pairs.
 
-    Raises TypeError for a wrong type, and BadRequest for an invalid option value.
+    Raises TypeError for a wrong type, ValueError for invalid text, and BadRequest for an invalid option value.
     """
     if not headers:
         return cached_headers(delivery) if delivery else ()
     if type(headers) is PreparedHeaders and not delivery:
         return headers
     pairs = _pairs(headers)
+    if delivery.get("content_type") is not None:
+        pairs = tuple(pair for pair in pairs if pair[0].lower() != CONTENT_TYPE)
     return (*pairs, *cached_headers(delivery)) if delivery else pairs
 
 
-def _pairs(headers: Headers) -> tuple[tuple[str, Buffer | None], ...]:
-    pairs = tuple(headers.items() if isinstance(headers, Mapping) else headers)
-    for name, value in pairs:
-        if not isinstance(name, str) or not isinstance(value, bytes | bytearray | memoryview | None):
-            raise TypeError(f"a header must have a str name and a bytes value, got {name!r}: {value!r}")
-    return pairs
+def _pairs(headers: Headers) -> HeaderPairs:
+    pairs = []
+    for name, value in headers.items() if isinstance(headers, Mapping) else headers:
+        if not isinstance(name, str) or not (value is None or isinstance(value, Text)):
+            raise TypeError(f"a header must have a str name and a str or bytes value, got {name!r}: {value!r}")
+        if not name.isascii():
+            encode_text(name, "a header name")
+        if value is not None and type(value) is not bytes:
+            value = encode_text(value, f"header {name!r}")
+        pairs.append((name, value))
+    return tuple(pairs)

@@ -10,8 +10,9 @@ from anyio.lowlevel import checkpoint
 
 from plait.client.accumulator import RECORD_OVERHEAD_BYTES, Accumulator
 from plait.client.delivery import DeliveryOptions
-from plait.client.messages import Headers, header_pairs
-from plait.wire import Buffer
+from plait.client.ignored_options import IgnoredOptions
+from plait.client.messages import Headers, encode_message
+from plait.client.values import Text, Value
 from plait.wire.errors import PlaitError
 
 CLOSE_FLUSH_S = 30.0
@@ -28,7 +29,8 @@ class Producer:
     Leaving the block flushes. `send` only buffers, so a failed batch raises from the next `send` or `flush`.
     """
 
-    def __init__(self, accumulator: Accumulator) -> None:
+    def __init__(self, accumulator: Accumulator, ignored: IgnoredOptions | None = None) -> None:
+        self._ignored = ignored or IgnoredOptions(accumulator.name, is_topic=False)
         self._accumulator = accumulator
         self._batch_bytes = accumulator.options.batch_bytes
         self._error: PlaitError | None = None
@@ -36,8 +38,8 @@ class Producer:
 
     async def send(
         self,
-        value: Buffer | None,
-        key: Buffer | None = None,
+        value: Value | None,
+        key: Text | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
         partition: int | None = None,
@@ -47,7 +49,8 @@ class Producer:
 
         `partition` or the murmur2 hash of `key` (as in Kafka) selects the partition. Records with neither rotate
         through the partitions one batch at a time. A key with `value=None` is a tombstone. `timestamp_ms` is in
-        Unix milliseconds and defaults to the batch's creation time. See also `DeliveryOptions`.
+        Unix milliseconds and defaults to the batch's creation time. Values are encoded as in `Queue.publish`.
+        See also `DeliveryOptions`.
 
         Raises RecordTooLarge, Closed, or (once) the error of an earlier record that could not be stored.
         """
@@ -67,11 +70,14 @@ class Producer:
                 batch.values.append(value)
                 return
         self._raise_error()
+        data, key, pairs = encode_message(value, key, headers, delivery)
+        if delivery:
+            self._ignored.check(delivery)
         accumulator = self._accumulator
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()
         before = accumulator.buffered_bytes
-        accumulator.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
+        accumulator.add(data, key, pairs, timestamp_ms, partition)
         if accumulator.is_full:
             await accumulator.wait_for_space()
         elif accumulator.buffered_bytes != before:

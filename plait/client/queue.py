@@ -10,7 +10,7 @@ import anyio
 from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.destination import Destination
-from plait.client.durations import Duration
+from plait.client.durations import Duration, seconds
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.queue_admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
 from plait.client.receive import Receivable
@@ -36,7 +36,7 @@ class Queue(Destination, Browsable, Receivable):
         *,
         prefetch: int = PREFETCH_RECORDS,
         prefetch_bytes: int = PREFETCH_BYTES,
-        lease_s: float | None = None,
+        lease_s: Duration | None = None,
         auto_extend: bool = True,
         priority: int = 0,
         exclusive: bool = False,
@@ -57,7 +57,7 @@ class Queue(Destination, Browsable, Receivable):
         """
         check_prefetch(prefetch)
         check_prefetch_bytes(prefetch_bytes)
-        lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
+        lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(seconds(lease_s) * 1000))
         requested = {"priority": priority, "exclusive": exclusive}
         options = {name: value for name, value in requested.items() if value}
         attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
-from plait.client.dead_letter import check_dead_letter, warn_if_missing
-from plait.client.durations import Duration
+from plait.client.dead_letter import Named, plain_settings, warn_if_missing
+from plait.client.durations import Duration, seconds
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.reader import Position, encode_position
 from plait.client.receive import Receivable
@@ -30,8 +30,8 @@ class SharedOptions(TypedDict, total=False):
     """If false, the subscription is auto-deleted with its last consumer. Defaults to true."""
     max_deliveries: int
     """The number of deliveries after which a message is dead-lettered. Unlimited by default."""
-    dead_letter: str
-    """The name of the dead-letter queue. Without one, dead letters are discarded."""
+    dead_letter: str | Named
+    """The dead-letter queue, or its name. Without one, dead letters are discarded."""
     filter: Filter
     """Deliver only matching messages, and treat the rest as acknowledged."""
 
@@ -101,14 +101,14 @@ class SubscriptionAdmin:
         from_: Position = "beginning",
         prefetch: int = PREFETCH_RECORDS,
         prefetch_bytes: int = PREFETCH_BYTES,
-        lease_s: float | None = None,
+        lease_s: Duration | None = None,
         auto_extend: bool = True,
         idle_timeout_s: Duration | None = None,
         **options: Unpack[SharedOptions],
     ) -> SharedConsumer:
         check_prefetch(prefetch)
         check_prefetch_bytes(prefetch_bytes)
-        lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
+        lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(seconds(lease_s) * 1000))
         request = Subscribe(0, self.name, name, _settings(from_, options))
         return SharedConsumer(
             self._connection,
@@ -197,8 +197,7 @@ async def _subscribe(connection: Connection, request: Subscribe) -> dict[str, An
 
 
 def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
-    check_dead_letter(options)
-    settings: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
+    settings: dict[str, Any] = {key: value for key, value in plain_settings(options).items() if value is not None}
     record_filter = settings.get("filter")
     if record_filter is not None:
         settings["filter"] = Filter.plain(record_filter)

@@ -7,7 +7,7 @@ from typing import Any, Literal, Unpack, overload
 
 from plait.client.consumer import PREFETCH_RECORDS
 from plait.client.destination import Destination
-from plait.client.durations import Duration
+from plait.client.durations import Duration, seconds
 from plait.client.flow import PREFETCH_BYTES
 from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
 from plait.client.reader import Position, Reader
@@ -29,7 +29,7 @@ class Topic(Destination, SubscriptionAdmin):
         from_: Position = "beginning",
         prefetch: int = PREFETCH_RECORDS,
         prefetch_bytes: int = PREFETCH_BYTES,
-        lease_s: float | None = None,
+        lease_s: Duration | None = None,
         auto_extend: bool = True,
         idle_timeout_s: Duration | None = None,
         **options: Unpack[SharedOptions],
@@ -43,11 +43,11 @@ class Topic(Destination, SubscriptionAdmin):
         shared: Literal[False] = False,
         from_: Position | dict[int, Position] = "beginning",
         partitions: Sequence[int] | None = None,
-        auto_commit_s: float | None = AUTO_COMMIT_S,
+        auto_commit_s: Duration | None = AUTO_COMMIT_S,
         nearest: bool = False,
         group: bool = False,
-        session_s: float = SESSION_S,
-        handover_s: float = HANDOVER_S,
+        session_s: Duration = SESSION_S,
+        handover_s: Duration = HANDOVER_S,
         on_assigned: PartitionsHook | None = None,
         on_revoked: PartitionsHook | None = None,
         filter: Filter | None = None,
@@ -80,15 +80,16 @@ class Topic(Destination, SubscriptionAdmin):
         *,
         from_: Position | dict[int, Position] = "beginning",
         partitions: Sequence[int] | None = None,
-        auto_commit_s: float | None = AUTO_COMMIT_S,
+        auto_commit_s: Duration | None = AUTO_COMMIT_S,
         nearest: bool = False,
         group: bool = False,
-        session_s: float = SESSION_S,
-        handover_s: float = HANDOVER_S,
+        session_s: Duration = SESSION_S,
+        handover_s: Duration = HANDOVER_S,
         on_assigned: PartitionsHook | None = None,
         on_revoked: PartitionsHook | None = None,
         filter: Filter | None = None,
     ) -> Subscription:
+        auto_commit_s = None if auto_commit_s is None else seconds(auto_commit_s)
         if group:
             if partitions is not None:
                 raise SettingInvalid(
@@ -100,8 +101,8 @@ class Topic(Destination, SubscriptionAdmin):
                 name,
                 from_,
                 auto_commit_s,
-                session_s,
-                handover_s,
+                seconds(session_s),
+                seconds(handover_s),
                 on_assigned,
                 on_revoked,
                 nearest,

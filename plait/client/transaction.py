@@ -17,12 +17,13 @@ import anyio
 from plait.client.accumulator import Accumulator, AccumulatorOptions, PartitionBuffer
 from plait.client.connection import Connection, Reply
 from plait.client.delivery import DeliveryOptions
+from plait.client.durations import Duration, seconds
 from plait.client.leaders import LeaderPool
 from plait.client.leases import Settlement, lease_lost
-from plait.client.messages import Headers, Leased, header_pairs
+from plait.client.messages import Headers, Leased, encode_message
 from plait.client.receive import ReceivedMessage
 from plait.client.subscription import Subscription
-from plait.wire import Buffer
+from plait.client.values import Text, Value
 from plait.wire.errors import (
     BadRequest,
     Closed,
@@ -80,12 +81,12 @@ class Transaction:
     Acknowledged messages stay leased to their consumer, which must remain open until then.
     """
 
-    def __init__(self, connection: Connection, leaders: LeaderPool, name: str, timeout_s: float) -> None:
+    def __init__(self, connection: Connection, leaders: LeaderPool, name: str, timeout_s: Duration) -> None:
         self.name = name
         """The transactional id. Only the newest transaction with this id can commit."""
         self._connection = connection
         self._leaders = leaders
-        self._timeout_s = timeout_s
+        self._timeout_s = seconds(timeout_s)
         self._key: tuple[str, int, int] | None = None
         self._ended = False
         self._committing = False
@@ -102,9 +103,9 @@ class Transaction:
     async def publish(
         self,
         to: Queue | Topic,
-        value: Buffer | None,
+        value: Value | None,
         *,
-        key: Buffer | None = None,
+        key: Text | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
         partition: int | None = None,
@@ -117,15 +118,17 @@ class Transaction:
         """
         self._check_open()
         accumulator = self._accumulator(to)
-        pairs = header_pairs(headers, delivery)
+        data, key, pairs = encode_message(value, key, headers, delivery)
+        if delivery:
+            to._ignored.check(delivery)
         if partition is None:
-            routing_key = accumulator.partition_key(pairs) if key is None else bytes(key)
+            routing_key = accumulator.partition_key(pairs) if key is None else key
             partition = (
                 accumulator.keyless_partition
                 if routing_key is None
                 else partition_for_key(routing_key, accumulator.partitions)
             )
-        accumulator.add(value, key, pairs, timestamp_ms, partition)
+        accumulator.add(data, key, pairs, timestamp_ms, partition)
         if partition not in accumulator.joined:
             self._to_join[to.name, partition] = None
             if accumulator.buffered_bytes:  # a full batch can be sent before the commit

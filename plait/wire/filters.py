@@ -91,7 +91,10 @@ def _checked_headers(headers: Mapping[str, str | bytes]) -> tuple[tuple[str, byt
     for name, value in sorted(headers.items()):
         if not isinstance(value, str | bytes):
             raise SettingInvalid(f"header {name!r:.100} of a filter must be text or bytes")
-        encoded = value.encode("utf-8", "replace") if isinstance(value, str) else value
+        try:
+            encoded = value.encode() if isinstance(value, str) else value
+        except UnicodeEncodeError:
+            raise SettingInvalid(f"header {name!r:.100} of a filter is not valid UTF-8; pass bytes") from None
         if not 0 < len(name.encode("utf-8", "replace")) <= HEADER_BYTES_MAX or len(encoded) > HEADER_BYTES_MAX:
             raise SettingInvalid(f"names and values of a filter's headers have at most {HEADER_BYTES_MAX} bytes")
         found.append((name, encoded))

@@ -85,6 +85,13 @@ def publish(
 
     async def work(client: Client) -> None:
         destination = await _target(client, target)
+        ignored = [name for name, _ in headers if name in ONCE or name in (PRIORITY, GROUP)]
+        if ignored and isinstance(destination, Topic):
+            exit_codes.print_error(
+                f"warning: topic {target} and its subscriptions ignore "
+                f"{', '.join(name.removeprefix('plait.') for name in ignored)}; "
+                "publish to a queue to use delivery options"
+            )
         if from_ is None and template is not None:
             await _publish_one(destination, template, partition, options)
         else:

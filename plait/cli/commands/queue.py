@@ -35,7 +35,7 @@ def create(
     dispatch: DispatchFlags = DispatchFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Create a queue. Succeeds if it already exists with the same settings.
+    """Create a queue. Succeeds if it already exists with the settings given.
 
     Parameters
     ----------

@@ -28,7 +28,7 @@ def create(
     setting: Pairs = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Create a topic. Succeeds if it already exists with the same settings.
+    """Create a topic. Succeeds if it already exists with the settings given.
 
     Parameters
     ----------

@@ -204,11 +204,11 @@ async def test_a_record_over_the_limit_is_refused_before_it_is_sent(
         await queue.publish(bytes(1 << 20))
 
 
-async def test_text_is_refused_with_advice(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_number_is_refused_with_advice(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         with pytest.raises(TypeError, match="encode"):
-            await queue.publish("text")  # type: ignore[arg-type]  # the point
+            await queue.publish(7)  # type: ignore[arg-type]  # the point
 
 
 async def test_unreachable_broker_raises_a_clear_error(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:

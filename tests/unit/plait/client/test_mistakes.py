@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -14,19 +14,18 @@ from plait.wire.batch import BatchBuilder, iterate
 from plait.wire.errors import BadRequest, SettingInvalid
 
 
-def test_dead_letter_must_be_a_name(plait_broker: Any) -> None:
+def test_dead_letter_must_be_a_queue_or_name(plait_broker: Any) -> None:
     with plait_broker.connect_blocking() as client:
-        dead, jobs, events = client.queue("dead"), client.queue("jobs"), client.topic("events")
+        jobs, events = client.queue("jobs"), client.topic("events")
         for call in (
-            lambda: client.queue("other", dead_letter=dead),
-            lambda: jobs.change(dead_letter=dead),
-            lambda: events.create_subscription("billing", dead_letter=dead),
-            lambda: events.subscribe("billing", shared=True, dead_letter=dead),
+            lambda: client.queue("other", dead_letter=7),
+            lambda: jobs.change(dead_letter=7),
+            lambda: events.create_subscription("billing", dead_letter=7),
+            lambda: events.subscribe("billing", shared=True, dead_letter=7),
         ):
-            with pytest.raises(SettingInvalid, match="dead_letter must be a queue name, got Queue") as raised:
+            with pytest.raises(SettingInvalid, match="dead_letter must be a queue or its name, got int") as raised:
                 call()
             assert isinstance(raised.value, TypeError)
-        assert jobs.change(dead_letter=dead.name).settings["dead_letter"] == "dead"
 
 
 @pytest.mark.parametrize(
@@ -57,8 +56,8 @@ def test_invalid_address_is_rejected(address: Any, told: str) -> None:
         parse_addresses(address)
 
 
-@pytest.mark.parametrize("headers", [{"a": "text"}, {"a": 7}, {7: b"value"}, [("a", "text")]])
-def test_headers_are_names_with_bytes(headers: Any) -> None:
+@pytest.mark.parametrize("headers", [{"a": 7}, {7: b"value"}, [("a", 1.5)]])
+def test_headers_are_names_with_text_or_bytes(headers: Any) -> None:
     with pytest.raises(TypeError, match="a header must have a str name"):
         header_pairs(headers, DeliveryOptions())
 
@@ -66,8 +65,8 @@ def test_headers_are_names_with_bytes(headers: Any) -> None:
 @pytest.mark.parametrize(
     ("name", "value", "told"),
     [
-        ("delay_s", "5", "delay_s must be a number of seconds, got '5'"),
-        ("ttl_s", timedelta(seconds=5), "ttl_s must be a number of seconds"),
+        ("delay_s", "5", "delay_s must be a number of seconds or a timedelta, got '5'"),
+        ("ttl_s", True, "ttl_s must be a number of seconds"),
         ("deliver_at", 1_800_000_000, "deliver_at must be a datetime"),
         ("priority", 9.0, "priority must be an integer"),
         ("priority", True, "priority must be an integer"),
