@@ -223,7 +223,7 @@ def test_blocking_client_warns_at_the_calling_line_and_copies_values(client):
 
 def test_cli_warns_that_a_topic_ignores_a_delay(client, plait_broker):
     client.topic("events")
-    where = ["--broker", plait_broker.address, "--namespace", plait_broker.namespace]
+    where = ["--server", plait_broker.address, "--namespace", plait_broker.namespace]
     command = [sys.executable, "-m", "plait", "publish", "events", "one", "--delay", "1m", *where]
     finished = subprocess.run(command, capture_output=True, text=True)
     assert finished.returncode == 0, finished.stderr

@@ -17,10 +17,11 @@ from plait.cli.common.options import NOT_GIVEN, Flag, Options, Pairs, Size, flag
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
-from plait.client.messages import header_pairs
+from plait.client.messages import encode_message
 from plait.client.record_rules import RecordRules
+from plait.client.values import Value
 from plait.config import exit_codes
-from plait.wire import Buffer
+from plait.wire.delivery import GROUP, ONCE, PRIORITY
 
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
@@ -221,9 +222,9 @@ class FilePublisher:
                 self._count += 1
             self._sent_line = number
 
-    def _check(self, value: Buffer | None, message: Message, number: int) -> None:
+    def _check(self, value: Value | None, message: Message, number: int) -> None:
         try:
-            self._rules.check(value, message.key, header_pairs(message.headers, {}))
+            self._rules.check(*encode_message(value, message.key, message.headers, {}))
         except PlaitError as error:
             cause = error.message.replace("nothing was stored", "it was not stored")
             raise LineInvalid(f"stopped at line {number}: {cause}") from error
