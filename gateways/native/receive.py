@@ -43,6 +43,7 @@ def settle(session: Session, request: SettleReceived, _: memoryview) -> None:
         request.action,
         request.span_ms,
         request.ranges,
+        request.error,
     )
     session.reply_with(request.correlation, promise, encode)
 

@@ -116,6 +116,7 @@ class Receiver:
         action: str,
         span_ms: int,
         items: Sequence[tuple[int, int, int]],
+        text: str = "",
     ) -> Promise[Settled]:
         """Settle received records like `Attachment.settle`. Repeating a recent settlement succeeds.
 
@@ -125,7 +126,7 @@ class Receiver:
 
         async def settle() -> Settled:
             check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
-            command = settle_command(subscription, action, span_ms, items)
+            command = settle_command(subscription, action, span_ms, items, text)
             topic = await self._resolver.find_or_refresh(name)
             if topic.topic_id != source[1] or partition >= len(topic.groups):
                 await self._metadata.read_barrier()

@@ -13,7 +13,7 @@ from plait.client.connection import Connection, Reply, ignore_reply
 from plait.client.delivery import duration_ms
 from plait.client.durations import Duration, seconds
 from plait.client.future import Future
-from plait.client.leases import Lease, LeaseTracker, lease_lost
+from plait.client.leases import Lease, LeaseTracker, error_text, lease_lost
 from plait.client.messages import Received
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import BadRequest, PlaitError, SettingInvalid, UnsupportedVersion
@@ -82,9 +82,9 @@ class ReceivedMessage(Received):
         """Requeue the message after `delay_s` seconds. Raises LeaseLost."""
         await self._source.nack(self.receipt, delay_s)
 
-    async def reject(self) -> None:
+    async def reject(self, *, error: str | None = None) -> None:
         """Move the message to the dead-letter queue, or discard it if there is none. Raises LeaseLost."""
-        await self._source.reject(self.receipt)
+        await self._source.reject(self.receipt, error=error)
 
     async def extend(self, lease_s: Duration) -> None:
         """Make the lease end `lease_s` seconds from now. Raises LeaseLost."""
@@ -143,9 +143,12 @@ class Receivable:
         """Requeue a message after `delay_s` seconds. See `ack` for errors."""
         await self._settle(receipt, "return", _milliseconds("delay_s", delay_s))
 
-    async def reject(self, receipt: str) -> None:
-        """Move a message to the dead-letter queue, or discard it if there is none. See `ack` for errors."""
-        await self._settle(receipt, "reject")
+    async def reject(self, receipt: str, *, error: str | None = None) -> None:
+        """Move a message to the dead-letter queue, or discard it if there is none.
+
+        The dead letter carries `error` as `dead_letter_error`. See `ack` for errors.
+        """
+        await self._settle(receipt, "reject", error=error_text(error))
 
     async def extend(self, receipt: str, lease_s: Duration) -> None:
         """Make a message's lease end `lease_s` seconds from now. See `ack` for errors."""
@@ -206,14 +209,14 @@ class Receivable:
             ]
         return messages
 
-    async def _settle(self, receipt: str, action: str, span_ms: int = 0) -> None:
+    async def _settle(self, receipt: str, action: str, span_ms: int = 0, error: str = "") -> None:
         subscription, cluster_id, topic_id, partition, offset, lease_id = _Receipt.decode(receipt)
         if subscription != self._subscription:
             origin = f"the subscription {subscription!r}" if subscription else "a queue"
             raise BadRequest(f"This receipt is from {origin}. Settle it where it was received.")
         ranges = [(lease_id, offset, offset)]
         request = SettleReceived(
-            0, self.name, subscription, cluster_id, topic_id, partition, action, span_ms, ranges
+            0, self.name, subscription, cluster_id, topic_id, partition, action, span_ms, ranges, error
         )
         if (await self._connection.request(lambda: request, Settled)).lost:
             raise lease_lost(partition, offset, action)

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from plait.wire import Buffer
+from plait.wire.dead_letters import ERROR_BYTES_MAX
 from plait.wire.errors import BadRequest
-from plait.wire.fields import I31_MAX, NAME, U31, U63, Layout, choice, integer
+from plait.wire.fields import I31_MAX, NAME, U31, U63, Layout, choice, integer, text
 from plait.wire.kinds import CANCEL_RECEIVE, RECEIVE, SETTLE_RECEIVED
 from plait.wire.requests import LEASED, Request, request
 from plait.wire.responses import Delivered, Leased, Ok, ok, read_runs, run_row
@@ -47,6 +48,7 @@ class SettleReceived(Request):
     """Like SETTLE, for messages from RECEIVE. Any node accepts it, and it may be retried."""
 
     KIND = SETTLE_RECEIVED
+    OMIT_LAST_IF = ""
     name: str
     subscription: str
     cluster_id: str
@@ -55,6 +57,8 @@ class SettleReceived(Request):
     action: str
     span_ms: int
     ranges: Sequence[tuple[int, int, int]]
+    error: str = ""
+    """For "reject", the text to record on the dead letters."""
 
 
 class ReceiveResponse(NamedTuple):
@@ -94,5 +98,7 @@ _ACTION = choice("ack", "return", "extend", "reject", "release")
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("RECEIVE", Receive, NAME, NAME, _request_id, U31, integer(1, I31_MAX), U31, U31),
     request("CANCEL_RECEIVE", CancelReceive, NAME, _request_id),
-    request("SETTLE_RECEIVED", SettleReceived, NAME, NAME, NAME, U63, U31, _ACTION, U31, LEASED),
+    request(
+        "SETTLE_RECEIVED", SettleReceived, NAME, NAME, NAME, U63, U31, _ACTION, U31, LEASED, text(ERROR_BYTES_MAX)
+    ),
 )

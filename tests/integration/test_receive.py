@@ -33,14 +33,15 @@ async def test_leases_outlive_the_client_and_are_settled_by_receipt(plait_broker
         for _ in range(2):  # as after a lost response
             await queue.ack(first[0].receipt)
             await queue.nack(first[1].receipt, 3)
-            await queue.reject(first[2].receipt)
+            await queue.reject(first[2].receipt, error="no stock")
             await queue.extend(first[3].receipt, 600)
         with pytest.raises(plait.LeaseLost):
             await queue.ack(first[1].receipt)
         assert await queue.receive(wait_s=2) == []
         (again,) = await queue.receive(lease_s=600)
         assert (again.value, again.deliveries) == (first[1].value, 2)
-        assert values(await (await client.queue("dead")).receive()) == [first[2].value]
+        (dead,) = await (await client.queue("dead")).receive()
+        assert (dead.value, dead.dead_letter_error) == (first[2].value, "no stock")
         await anyio.sleep(40)
         assert sorted(values(await queue.receive())) == sorted(values(first[4:]))
         with pytest.raises(plait.LeaseLost):
