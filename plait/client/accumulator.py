@@ -274,6 +274,7 @@ class Accumulator:
 
     def flush(self) -> None:
         """Schedule all open batches for sending, without waiting for the linger time."""
+        self._connection.check_usable()
         for buffer in self._buffers.values():
             if buffer.open is not None:
                 self.send_soon(buffer.open)
@@ -479,6 +480,7 @@ class Accumulator:
         return buffer
 
     def _open_batch(self, buffer: PartitionBuffer) -> OpenBatch:
+        self._connection.check_usable()
         now_s = anyio.current_time()
         if now_s >= self._refresh_at_s:
             self._refresh_at_s = now_s + PARTITIONS_REFRESH_S

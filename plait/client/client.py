@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+import logging
+import threading
+from collections.abc import Generator, Mapping, Sequence
+from copy import copy
 from types import TracebackType
 from typing import Any, Literal
 
 import anyio
+from anyio.abc import TaskStatus
 
 from plait.client.accumulator import (
     Accumulator,
@@ -18,16 +22,19 @@ from plait.client.dead_letter import plain_settings, warn_if_missing
 from plait.client.destination import Description as Description
 from plait.client.destination import Kind
 from plait.client.destination import Receipt as Receipt
-from plait.client.durations import Duration
+from plait.client.durations import Duration, seconds
 from plait.client.environment import ClientEnvironment
+from plait.client.event_loop import on_asyncio
+from plait.client.future import Future
 from plait.client.leaders import LeaderPool
 from plait.client.queue import Backlog as Backlog
 from plait.client.queue import Queue as Queue
 from plait.client.queue_admin import delete
 from plait.client.reader import locate
+from plait.client.tasks import BackgroundTasks
 from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
-from plait.wire.errors import NotFound, SettingInvalid, WrongKind
+from plait.wire.errors import NotFound, OutcomeUnknown, SettingInvalid, WrongKind
 from plait.wire.messages import (
     Change,
     ChangeClusterSettings,
@@ -65,6 +72,9 @@ class Client:
         self._connection = connection
         self._leaders = LeaderPool(connection)
         self._accumulators: dict[str, Accumulator] = {}
+        self._tasks = BackgroundTasks(connection, self._on_end)
+        self._closing: Future[None] | None = None
+        self._closed = threading.Event()
 
     @property
     def cluster_id(self) -> str:
@@ -204,20 +214,78 @@ class Client:
         return result.description
 
     async def aclose(self) -> None:
-        """Flush pending publishes, cancel consumers, leave consumer groups and close the connection."""
-        with anyio.move_on_after(CLOSE_S):
-            for accumulator in self._accumulators.values():
-                batches = accumulator.unacknowledged()
+        """Flush pending publishes and acks, cancel consumers, leave consumer groups and disconnect.
+
+        This waits at most 10 seconds for the broker. Any task or thread may call it, more than once. Later use
+        of the client or its objects raises Closed.
+        """
+        connection = self._connection
+        if connection.loop.is_current:
+            await self._shut_down()
+            await self._tasks.stop()
+        elif connection.loop.is_running and not connection.closed:
+            connection.timers.call_threadsafe(lambda: connection.spawn(self._shut_down))
+            await anyio.to_thread.run_sync(self._closed.wait, 2 * CLOSE_S, abandon_on_cancel=True)
+        elif not connection.closed and not connection.loop.inherited:
+            connection.check_usable()  # raises, because a stopped loop cannot flush
+
+    close = aclose
+
+    async def _shut_down(self) -> None:
+        if self._closing is not None:
+            await self._closing.wait_done()
+            return
+        if self._connection.closed:
+            return
+        self._closing = Future()
+        try:
+            with anyio.move_on_after(CLOSE_S):
+                await self._flush()
+                for receiver in list(self._connection.receivers.values()):
+                    await receiver.cancel()
+                for cancellation in list(self._connection.cancellations):
+                    await cancellation.wait_done()
+                for member in list(self._connection.memberships):
+                    await member.leave()
+        finally:
+            self._on_end()
+            self._closing.resolve(None)
+
+    async def _flush(self) -> None:
+        """Wait for the buffered records of all producers, but not for those of open transactions."""
+        batches = []
+        for accumulator in self._open_accumulators():
+            if accumulator.options.transaction is None:
+                batches += accumulator.unacknowledged()
                 accumulator.flush()
-                for batch in batches:
-                    await batch.future.wait_done()
-            for receiver in list(self._connection.receivers.values()):
-                await receiver.cancel()
-            for member in list(self._connection.memberships):
-                await member.leave()
-        for accumulator in self._accumulators.values():
+        for batch in batches:
+            await batch.future.wait_done()
+
+    async def _flush_before_loop_ends(self) -> None:
+        for receiver in list(self._connection.receivers.values()):
+            await receiver.cancel()  # so that it does not attach to the new connection
+        with anyio.move_on_after(CLOSE_S):
+            await self._flush()
+
+    def _open_accumulators(self) -> Sequence[Accumulator]:
+        return [each for each in self._connection.listeners if isinstance(each, Accumulator)]
+
+    def _on_end(self) -> None:
+        """Fail everything that still waits for the connection."""
+        for accumulator in self._open_accumulators():
+            records = sum(each.records or each.count for each in accumulator.unacknowledged() if not each.awaited)
+            if records and accumulator.options.transaction is None:
+                error = OutcomeUnknown(
+                    f"The client closed before the broker confirmed {records} records for {accumulator.name!r}: "
+                    "they may or may not have been stored."
+                )
+                logging.getLogger("plait").warning("%s", error)  # at exit, no caller is left to raise it to
+                if accumulator.on_unawaited_error is not None:
+                    accumulator.on_unawaited_error(error)
             accumulator.close()
-        self._connection.closed = True
+        self._connection.close()
+        self._tasks.stop_soon()
+        self._closed.set()
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
         settings = plain_settings(settings)
@@ -248,6 +316,7 @@ class Client:
 
     def _accumulator(self, name: str, partitions: int, group_by_priority: bool) -> Accumulator:
         """Return the accumulator shared by `publish` and `publish_many` calls for a topic or queue."""
+        self._connection.check_usable()
         accumulator = self._accumulators.get(name)
         if accumulator is None or accumulator.options.group_by_priority != group_by_priority:
             options = AccumulatorOptions(
@@ -263,7 +332,10 @@ class Client:
 class connect:  # noqa: N801 - used like a function: `async with plait.connect(...) as client`
     """Connect to a broker on asyncio or trio: `async with plait.connect("127.0.0.1:4150") as client:`.
 
-    - `address`: "host:port", or a list or comma-separated string of addresses to try in turn.
+    For a client that outlives a block, use `client = await plait.connect(...)` on asyncio or `run` on trio, and
+    end it with `Client.close`.
+
+    - `address`: "host:port" or "plait://host:port", or a list or comma-separated string of them to try in turn.
     - `namespace`: an isolated set of topics and queues.
     - `name`: the client name shown in the broker's logs.
     - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
@@ -281,57 +353,76 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         *,
         namespace: str = "",
         name: str = "",
-        deadline_s: float = DEADLINE_S,
-        connect_timeout_s: float = CONNECT_TIMEOUT_S,
+        deadline_s: Duration = DEADLINE_S,
+        connect_timeout_s: Duration = CONNECT_TIMEOUT_S,
         outside: ClientEnvironment | None = None,
     ) -> None:
         self._addresses = parse_addresses(address)
         self._namespace = namespace
         self._name = name
-        self._deadline_s = deadline_s
-        self._connect_timeout_s = connect_timeout_s
+        self._deadline_s = seconds(deadline_s)
+        self._connect_timeout_s = seconds(connect_timeout_s)
         self._environment = outside if outside is not None else ClientEnvironment()
         self._client: Client | None = None
 
+    def __await__(self) -> Generator[Any, None, Client]:
+        return self._open_detached().__await__()
+
+    async def run(self, *, task_status: TaskStatus[Client] = anyio.TASK_STATUS_IGNORED) -> None:
+        """Run a client until it is closed: `client = await nursery.start(plait.connect(...).run)`."""
+        async with copy(self) as client:
+            task_status.started(client)
+            await client._tasks.wait_for_stop()
+
     async def __aenter__(self) -> Client:
-        connection = Connection(self._addresses, self._name, self._namespace, self._deadline_s, self._environment)
-        self._group = anyio.create_task_group()
-        await self._group.__aenter__()
-        connection.spawn = self._spawn
-        try:
-            self._group.start_soon(connection.timers.run, name="plait client timers")
-            self._group.start_soon(connection.run, name="plait client connection")
-            await connection.wait_until_up(self._connect_timeout_s)
-        except BaseException as error:
-            await self._end(error)
-            raise
-        self._client = Client(connection)
-        return self._client
+        client = self._new_client()
+        if on_asyncio():
+            client._tasks.detach()
+        else:
+            await client._tasks.enter()
+        self._client = await self._connected(client)
+        return client
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        assert self._client is not None, "__aexit__ called before __aenter__"
-        for receiver in self._client._connection.receivers.values():
+        client = self._client
+        assert client is not None, "__aexit__ called before __aenter__"
+        if not client._connection.loop.is_current:
+            await client.aclose()
+            return
+        for receiver in client._connection.receivers.values():
             receiver.failed = error is not None
         try:
             if error is None or isinstance(error, Exception):
-                await self._client.aclose()
+                await client._shut_down()
         except BaseException as closing:
-            await self._end(closing)
+            await client._tasks.exit(closing)
             raise
-        await self._end(error)
+        await client._tasks.exit(error)
 
-    def _spawn(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        self._group.start_soon(run)
+    async def _open_detached(self) -> Client:
+        if not on_asyncio():
+            raise RuntimeError(
+                "On trio, a client needs a nursery for its tasks. Use `async with plait.connect(...) as client`, "
+                "or `client = await nursery.start(plait.connect(...).run)`."
+            )
+        client = self._new_client()
+        client._tasks.detach(client._flush_before_loop_ends)
+        return await self._connected(client)
 
-    async def _end(self, error: BaseException | None) -> None:
-        """Stop the background tasks without wrapping the block's exception in an ExceptionGroup."""
-        self._group.cancel_scope.cancel()
-        if isinstance(error, anyio.get_cancelled_exc_class()):
-            await self._group.__aexit__(type(error), error, error.__traceback__)
-        else:
-            await self._group.__aexit__(None, None, None)
+    def _new_client(self) -> Client:
+        return Client(
+            Connection(self._addresses, self._name, self._namespace, self._deadline_s, self._environment)
+        )
+
+    async def _connected(self, client: Client) -> Client:
+        try:
+            await client._connection.wait_until_up(self._connect_timeout_s)
+        except BaseException as error:
+            await client._tasks.exit(error)
+            raise
+        return client
 
 
 def _description(result: dict[str, Any]) -> Description:

@@ -9,7 +9,6 @@ The rest of the client runs as callbacks of the connection, with no task per con
 from __future__ import annotations
 
 import math
-import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from typing import Any, Protocol, TypeVar
 
 import anyio
 
+from plait.client import forking
 from plait.client.backoff import Backoff
 from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
 from plait.client.environment import ClientEnvironment, Stream
@@ -125,6 +125,8 @@ class Connection:
         self.listeners: dict[Listener, None] = {}
         self.receivers: dict[int, Receiver] = {}
         self.memberships: dict[Member, None] = {}
+        self.cancellations: dict[Future[None], None] = {}
+        """Consumer cancellations without a waiting caller. Closing waits for them, because acks precede them."""
         self.spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None] = _spawn_unset
         """Starts a task that runs until the client closes. Set by the connection's owner."""
         self.name = name
@@ -145,7 +147,7 @@ class Connection:
         """A write is in progress, so a frame may be partly sent."""
         self._last_received_s = 0.0
         self._cleanups: deque[Callable[[], None]] = deque()
-        self._thread = threading.get_ident()
+        self._running: anyio.CancelScope | None = None
 
     # Interface for the rest of the client
 
@@ -225,7 +227,7 @@ class Connection:
     def schedule_cleanup(self, clean_up: Callable[[], None]) -> None:
         """Run `clean_up` before the next socket write. Safe to call from a finalizer in any thread."""
         self._cleanups.append(clean_up)
-        if threading.get_ident() == self._thread and not self.closed:
+        if self.loop.is_current and not self.closed:
             self._wake.set()
 
     async def request(
@@ -275,6 +277,7 @@ class Connection:
 
     async def wait_until_up(self, within_s: float) -> None:
         """Wait for a connection. Raises Unavailable after `within_s` seconds, Closed, UnsupportedVersion."""
+        self.check_usable()
         deadline_s = anyio.current_time() + within_s
         while not self.ready:
             if self.fatal is not None or self.closed:
@@ -298,13 +301,23 @@ class Connection:
 
     async def run(self) -> None:
         """Reconnect until cancelled, closed or permanently rejected by a broker."""
-        while self.fatal is None and not self.closed:
-            address, wait_s = self._failover.next()
-            if wait_s > 0:
-                await anyio.sleep(wait_s)
-            await self._attempt(address)
-            self._failover.on_disconnect(anyio.current_time())
+        with anyio.CancelScope() as self._running:
+            while self.fatal is None and not self.closed:
+                address, wait_s = self._failover.next()
+                if wait_s > 0:
+                    await anyio.sleep(wait_s)
+                await self._attempt(address)
+                self._failover.on_disconnect(anyio.current_time())
         self._up.resolve(None)  # wake waiters so that they see `fatal`
+
+    def close(self) -> None:
+        """Disconnect, and make waiting and later calls raise Closed."""
+        if not self.closed:
+            self.closed = True
+            if self._running is not None:
+                self._running.cancel()
+            self._up.resolve(None)
+            self._wake_waiters()
 
     async def _attempt(self, address: Address) -> None:
         """Connect to one address and serve the connection until it ends."""
@@ -314,6 +327,7 @@ class Connection:
             try:
                 with anyio.fail_after(FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S):
                     stream = await self.environment.connect(*address)
+                    forking.track(stream)
                     await self._handshake(stream, core, address)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
@@ -323,6 +337,7 @@ class Connection:
                 await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting
+                forking.untrack(stream)
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
 
@@ -515,7 +530,7 @@ def _spawn_unset(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 def closed_error() -> Closed:
-    return Closed("The client is closed; nothing was done. Use it inside its `async with` block.")
+    return Closed("The client is closed; nothing was done. Use it before `close` or the end of its block.")
 
 
 def _complete(future: Future[Ok], reply: Reply) -> None:

@@ -65,6 +65,7 @@ class Attachment:
         prefetch_bytes: int = PREFETCH_BYTES,
     ) -> None:
         """`options` are sent with CONSUME. If `subscription` is set, `queue` names its topic."""
+        connection.check_usable()
         self._subscription = subscription
         self.connection = connection
         self.queue = queue
@@ -75,6 +76,7 @@ class Attachment:
         self.tracker = LeaseTracker(self._dirty)
         self.tracker.source, self.tracker.subscription = queue, subscription
         self.tracker.namespace = connection.namespace
+        self.tracker.check_usable = connection.check_usable
         self.error: PlaitError | None = None
         """The error that ended the consumer."""
         self._ready: deque[Leased] = deque()  # the next messages, all of one lease
@@ -169,6 +171,7 @@ class Attachment:
 
     async def flush(self) -> None:
         """Wait until all acks, nacks and rejects are confirmed. Raises the errors of `*_soon` calls."""
+        self.connection.check_usable()
         self._collect()
         for settlement in list(self._in_flight):
             await settlement.future.wait_done()
@@ -469,8 +472,14 @@ class Attachment:
             self.closed = True
             self._collect()
             if self.connection.up:
-                self.connection.post(self._cancel_request(), ignore_reply)
+                future: Future[None] = Future()
+                self.connection.cancellations[future] = None
+                self.connection.post(self._cancel_request(), partial(self._on_cancelled, future))
             self._close()
+
+    def _on_cancelled(self, future: Future[None], reply: Reply) -> None:
+        del self.connection.cancellations[future]
+        future.resolve(None)
 
     def _close(self) -> None:
         self.closed = True
@@ -635,6 +644,8 @@ class Consumer:
             await self.start()
         attachment = self._attachment
         assert attachment is not None, "started"
+        if not self._closed and not self._stopped:
+            attachment.connection.check_usable()
         await checkpoint()
         idle_at_s = anyio.current_time() + self._idle_timeout_s
         while not self._closed and not self._stopped:

@@ -21,11 +21,15 @@ class EventLoop:
     """The event loop on which this object was created."""
 
     def __init__(self) -> None:
-        self._current: Callable[[], Any] = (
-            asyncio.get_running_loop if on_asyncio() else import_module("trio.lowlevel").current_trio_token
-        )
-        self._loop: Any = self._current()
-        self._call_soon = self._loop.call_soon_threadsafe if on_asyncio() else self._loop.run_sync_soon
+        self._current: Callable[[], Any]
+        self._call_soon: Callable[[Callable[[], None]], object]
+        if on_asyncio():
+            self._current = asyncio.get_running_loop
+            self._call_soon = asyncio.get_running_loop().call_soon_threadsafe
+        else:
+            self._current = import_module("trio.lowlevel").current_trio_token
+            self._call_soon = self._current().run_sync_soon
+        self._loop = self._current()
         self._pid = os.getpid()
 
     @property

@@ -104,6 +104,7 @@ class GroupSubscription(Subscription):
             if self._closed:
                 raise closed_error()
             connection = self._connection
+            connection.check_usable()
             fetching = self._fetching = FetcherSet(connection, self._nearest, self._filter, endless=True)
             weakref.finalize(self, connection.schedule_cleanup, fetching.close).atexit = False
             membership = Membership(connection, self._topic, self.name, self._session_s)

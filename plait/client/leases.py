@@ -156,6 +156,8 @@ class LeaseTracker:
         self.namespace = ""
         self.lost_records = 0
         """The number of records whose `ack_soon`, `nack_soon` or `reject_soon` failed on a lost lease."""
+        self.check_usable: Callable[[], None] = lambda: None
+        """Raises if the client is closed, or belongs to another event loop or process."""
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
@@ -234,6 +236,7 @@ class LeaseTracker:
     def _mark_unawaited(self, settlement: Settlement) -> None:
         settlement.unawaited = True
         if settlement.future.error is not None:
+            self.check_usable()
             self.lost_records += 1
 
     def release(self, lease: Lease, count: int) -> None:
@@ -255,6 +258,7 @@ class LeaseTracker:
 
     async def extend(self, lease: Lease, offset: int, span_ms: int) -> None:
         """Extend one record's lease. Raises LeaseLost."""
+        self.check_usable()
         if lease.incarnation != self.incarnation:
             raise lease_lost(lease.partition, offset, "extend")
         settlement = self._open(lease.partition, "extend", span_ms)

@@ -245,6 +245,7 @@ class Leased(Received):
     came_back = mark_requeued  # compatibility alias
 
     async def _settle(self, action: str, delay_s: Duration = 0, *, up_to: bool = False, error: str = "") -> None:
+        self.lease.tracker.check_usable()
         before = self._settled
         if before is False:
             arguments = self.lease, self._record.offset, action, _delay_ms(delay_s), error

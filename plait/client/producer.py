@@ -95,7 +95,9 @@ class Producer:
     async def aclose(self) -> None:
         """Flush and close the producer. It is closed even if `flush` raises."""
         try:
-            await self.flush()
+            if not self._accumulator.closed:
+                await self.flush()
+            self._raise_error()
         finally:
             self._accumulator.close()
 

@@ -75,6 +75,7 @@ class Subscription(Reader):
 
         A concurrent `Topic.seek_subscription` takes precedence over the commit. Raises PlaitError.
         """
+        self._connection.check_usable()
         self._mark_processed()  # so that an auto-commit cannot commit a lower offset meanwhile
         await self._commit(self._positions_now(with_current=True))
 

@@ -257,6 +257,7 @@ class Transaction:
         self._check_active()
 
     def _check_open(self) -> None:
+        self._connection.check_usable()
         self._check_active()
         if self._committing:
             raise Closed(

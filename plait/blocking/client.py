@@ -1,0 +1,89 @@
+"""The blocking client's entry points: `connect` and `Client`."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from functools import partial
+from types import TracebackType
+from typing import Any
+
+from plait.blocking.destinations import Queue, Topic
+from plait.blocking.session import Session
+from plait.blocking.transaction import Transaction
+from plait.blocking.wrapper import Wrapped, call, copy_doc, make
+from plait.client import client as source
+
+
+class Client(Wrapped[source.Client]):
+    __doc__ = source.Client.__doc__
+
+    describe = call(source.Client.describe)
+    transaction = make(source.Client.transaction, Transaction)
+    transactions = call(source.Client.transactions)
+    describe_transaction = call(source.Client.describe_transaction)
+    abort_transaction = call(source.Client.abort_transaction)
+    groups = call(source.Client.groups)
+    describe_group = call(source.Client.describe_group)
+    list = call(source.Client.list)
+    cluster_status = call(source.Client.cluster_status)
+    resize = call(source.Client.resize)
+    change = call(source.Client.change)
+    change_node = call(source.Client.change_node)
+    cluster_settings = call(source.Client.cluster_settings)
+    change_cluster_settings = call(source.Client.change_cluster_settings)
+    delete = call(source.Client.delete)
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of the cluster that the client is connected to."""
+        return self._inner.cluster_id
+
+    @copy_doc(source.Client.queue)
+    def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
+        open_inner = partial(self._open, source.Client.queue, name)
+        return Queue(self._session, open_inner(create=create, **settings), partial(open_inner, create=False))
+
+    @copy_doc(source.Client.topic)
+    def topic(self, /, name: str, *, create: bool = True, **settings: Any) -> Topic:
+        open_inner = partial(self._open, source.Client.topic, name)
+        return Topic(self._session, open_inner(create=create, **settings), partial(open_inner, create=False))
+
+    @copy_doc(source.Client.aclose)
+    def close(self) -> None:
+        self._session.close()
+
+    def _open(self, method: Any, /, *args: Any, **kwargs: Any) -> Any:
+        return self._portal.call(partial(method, self._inner, *args, **kwargs))
+
+
+class connect(Client, AbstractContextManager[Client]):  # noqa: N801 - used like a function
+    """Create a blocking client: `client = plait.blocking.connect("127.0.0.1:4150")`, or use it in a `with` block.
+
+    Takes the arguments of `plait.connect`. The client connects on entering the block or on first use, and raises
+    the errors of `plait.connect` there. It is thread-safe, and a forked child gets a connection of its own.
+
+    The client closes with the block, with `close`, or when the process exits.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        self._connect = partial(source.connect, *args, **kwargs)
+        self._new_session()
+
+    def _new_session(self) -> None:
+        session = self._session = Session(self._connect)
+        self._reopen = lambda: session.current().client
+        self._pid = 0  # no process has connected yet
+
+    def __enter__(self) -> Client:
+        if self._session.closed:
+            self._new_session()
+        _ = self._inner
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._session.close(error)
+
+    def __repr__(self) -> str:
+        return "blocking Client()"

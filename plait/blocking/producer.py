@@ -1,0 +1,69 @@
+"""The blocking producer, which passes records to the event loop in batches."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import Any, Unpack
+
+from plait.blocking.portal import Inbox
+from plait.blocking.wrapper import ContextWrapper, copy_doc
+from plait.client.connection import closed_error
+from plait.client.delivery import DeliveryOptions
+from plait.client.messages import Headers, encode_message
+from plait.client.producer import Producer as AsyncProducer
+from plait.client.values import Text, Value
+
+
+class Producer(ContextWrapper[AsyncProducer]):
+    __doc__ = AsyncProducer.__doc__
+
+    _survives_fork = True
+
+    def _prepare(self) -> None:
+        inner = self._object
+        self._inbox: Inbox[tuple[Any, ...]] = Inbox(self._own_portal, lambda item: inner.send(*item))
+
+    @copy_doc(AsyncProducer.send)
+    def send(
+        self,
+        value: Value | None,
+        key: Text | None = None,
+        headers: Headers | None = None,
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
+        **delivery: Unpack[DeliveryOptions],
+    ) -> None:
+        inner = self._inner
+        if inner._accumulator.closed:
+            raise closed_error()
+        if type(value) is not bytes or key is not None or headers is not None or delivery:
+            # The caller may modify these before the event loop reads them.
+            value, key, headers = encode_message(value, key, headers, delivery)
+            if delivery:
+                inner._ignored.check(delivery)
+        self._inbox.put((value, key, headers or None, timestamp_ms, partition))
+
+    @copy_doc(AsyncProducer.flush)
+    def flush(self) -> None:
+        inner = self._inner
+        self._inbox.wait()
+        self._portal.call(inner.flush)
+
+    @copy_doc(AsyncProducer.aclose)
+    def close(self) -> None:
+        if not self._inherited:
+            try:
+                self._inbox.wait()
+            finally:
+                self._end(self._object.aclose)
+            self._object._raise_error()  # of records that were lost when the client closed
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if error is None:
+            self.close()
+            return
+        if isinstance(error, Exception):
+            self._end(self._inbox.drain)
+        super().__exit__(kind, error, traceback)

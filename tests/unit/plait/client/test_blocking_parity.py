@@ -1,0 +1,55 @@
+"""Every public member of the async SDK has a blocking counterpart with the same parameters."""
+
+from __future__ import annotations
+
+import inspect
+
+import pytest
+
+import plait
+import plait.blocking
+from tests.compat.surface import members
+
+RENAMED = {
+    "aclose": "close",
+    "__aenter__": "__enter__",
+    "__aexit__": "__exit__",
+    "__aiter__": "__iter__",
+    "__anext__": "__next__",
+}
+COUNTERPARTS = {"SharedConsumer": "Consumer"}
+ASYNC_ONLY = {"__init__", "__await__", "run"}
+"""Construction, and ways to attach a client to an event loop."""
+PLUMBING = {
+    *(
+        "arranged",
+        "lease",
+        "settle_elsewhere",
+        "mark_requeued",
+        "came_back",
+        "take_ready",
+        "mark_delivered",
+        "gave",
+    ),
+    *("uncommitted", "committed", "commits_by_itself", "on_seek", "was_sought", "reconcile", "lost", "failed"),
+}
+"""Members through which the SDK's own classes call each other."""
+
+
+def async_classes():
+    classes = {name: getattr(plait, name) for name in plait.__all__ if not name.startswith("Worker")}
+    return [
+        name
+        for name, cls in classes.items()
+        if inspect.isclass(cls) and any(isinstance(each, dict) and each["async"] for each in members(cls).values())
+    ]
+
+
+@pytest.mark.parametrize("name", async_classes())
+def test_blocking_class_has_every_public_member(name):
+    blocking = members(getattr(plait.blocking, COUNTERPARTS.get(name, name)))
+    for member, shape in members(getattr(plait, name)).items():
+        if member not in ASYNC_ONLY | PLUMBING:
+            assert RENAMED.get(member, member) in blocking
+            if shape != "attribute":
+                assert blocking[RENAMED.get(member, member)] == {**shape, "async": False}, member
