@@ -34,7 +34,7 @@ def plain_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
                 raise SettingTypeError(f"{name} does not take a timedelta; only settings that end in _ms do.")
             plain[name] = round(value / timedelta(milliseconds=1))
         elif name == "dead_letter" and value is not None and not isinstance(value, str):
-            if not isinstance(getattr(value, "_inner", value), Destination):  # blocking objects wrap async ones
+            if not isinstance(getattr(value, "_object", value), Destination):  # blocking objects wrap async ones
                 raise SettingTypeError(f"dead_letter must be a queue or its name, got {type(value).__name__}.")
             plain[name] = value.name
     return plain
