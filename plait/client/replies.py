@@ -1,0 +1,150 @@
+"""Request/reply: a client's private reply queue, and replies to other clients' requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import anyio
+
+from plait.client.backoff import Backoff
+from plait.client.connection import closed_error
+from plait.client.future import Future
+from plait.client.messages import Leased, Message, Received
+from plait.wire.errors import NameInvalid, NotFound, PlaitError, SettingInvalid, TimedOut, WrongKind
+
+if TYPE_CHECKING:
+    from plait.client.client import Client
+    from plait.client.queue import Queue
+
+REQUEST_S = 30.0
+"""Default time that `Queue.request` waits for the reply."""
+ERROR_HEADER = "plait.reply-error"
+"""Header of a reply that reports a failure."""
+UNUSED_MS = 60_000
+"""The broker deletes a reply queue that has had no consumer for this long."""
+TARGETS_MAX = 100
+"""Idle reply queues of other clients for which a client keeps producer state."""
+
+
+class RequestFailed(PlaitError):
+    """The consumer of a request replied with an error. `details["error"]` has its text."""
+
+    code = "request_failed"
+
+
+class Replies:
+    """Matches replies to one client's requests, and sends that client's replies.
+
+    The reply queue is not exclusive: an exclusive queue would be deleted, with its replies, on every reconnect.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._connection = client._connection
+        self._name = ""
+        self._ready: Future[None] | None = None
+        """Resolves when the reply queue exists. None while no task is listening."""
+        self._requests = 0
+        self._waiting: dict[str, Future[Received]] = {}
+        self._targets: dict[str, Queue] = {}  # least recently used first
+
+    async def request(self, queue: Queue, message: Message, timeout_s: float) -> Received:
+        """Publish `message` and wait for its reply. See `Queue.request`."""
+        if not 0 < timeout_s < float("inf"):
+            raise SettingInvalid(f"timeout_s must be a positive number of seconds, got {timeout_s!r}.")
+        if reserved := message.delivery.keys() & {"reply_to", "correlation_id", "ttl_s"}:
+            raise TypeError(f"request() sets {min(reserved)} itself; omit it, or use publish()")
+        self._requests += 1
+        correlation_id = str(self._requests)
+        future = self._waiting[correlation_id] = Future()
+        try:
+            with anyio.move_on_after(timeout_s) as scope:
+                await self._start().wait()
+                await self._connection.wait_until_up(timeout_s)  # a buffered request would outlive its timeout
+                ttl_s = max(0.001, scope.deadline - anyio.current_time())
+                message.delivery.update({"reply_to": self._name, "correlation_id": correlation_id, "ttl_s": ttl_s})
+                await queue.publish_many([message])
+                return await future.wait()
+        finally:
+            del self._waiting[correlation_id]
+        raise TimedOut(
+            f"No reply from queue {queue.name!r} within {timeout_s:g} s. A consumer may have started on the "
+            "request. Check that a worker is running, or increase `timeout_s`."
+        )
+
+    async def reply(self, request: Received, message: Message) -> bool:
+        """Publish `message` to the reply queue of `request`. Return False if there is no such queue."""
+        name = request.reply_to
+        if not name:
+            return False
+        message.delivery["correlation_id"] = request.correlation_id
+        try:
+            target = self._targets.pop(name, None) or await self._client.queue(name, create=False)
+            self._targets[name] = target
+            await target.publish_many([message])
+        except (NotFound, NameInvalid, WrongKind):
+            return False
+        finally:
+            self._forget_targets()
+        return True
+
+    def _forget_targets(self) -> None:
+        """Drop the least recently used producer state, because every requester has a new reply queue."""
+        accumulators = self._client._accumulators
+        for name in list(self._targets)[:-TARGETS_MAX]:
+            if name in accumulators:
+                if accumulators[name].unacknowledged():
+                    continue
+                accumulators.pop(name).close()
+            del self._targets[name]
+
+    def _start(self) -> Future[None]:
+        if self._connection.closed:
+            raise closed_error()
+        if self._ready is None:
+            self._name = f"replies.{self._connection.environment.random.getrandbits(96):024x}"
+            self._ready = Future()
+            self._connection.spawn(self._listen)
+        return self._ready
+
+    async def _listen(self) -> None:
+        """Consume the reply queue until the client closes, and create the queue again if it was deleted."""
+        assert self._ready is not None, "set by _start"
+        backoff = Backoff(self._connection.environment.random)
+        failure: PlaitError = closed_error()
+        try:
+            while True:
+                try:
+                    queue = await self._client.queue(self._name, auto_delete=True, expires_ms=UNUSED_MS)
+                    async with queue.consume() as consumer:
+                        self._ready.resolve(None)
+                        async for reply in consumer:
+                            self._on_reply(reply)
+                            backoff.reset()
+                except PlaitError as error:
+                    if not error.retriable and not isinstance(error, NotFound):
+                        failure = error
+                        return
+                    if self._ready.done:
+                        self._ready = Future()
+                await anyio.sleep(backoff.next_s())
+        finally:
+            for future in (self._ready, *self._waiting.values()):
+                future.reject(failure)
+            self._ready = None
+
+    def _on_reply(self, reply: Leased) -> None:
+        reply.ack_soon()
+        future = self._waiting.get(reply.correlation_id)
+        if future is None:  # late or duplicate
+            return
+        if (error := reply.headers.get(ERROR_HEADER)) is None:
+            future.resolve(Received(reply._record, reply.partition, self._connection.namespace))
+        else:
+            text = error.decode(errors="replace")
+            future.reject(RequestFailed(f"The request failed: {text}", error=text))
+
+
+def error_reply(error: str) -> Message:
+    """Build a reply that makes the requester raise RequestFailed."""
+    return Message(b"", headers={ERROR_HEADER: error.encode(errors="backslashreplace")})

@@ -1,0 +1,1 @@
+"""`plait.Worker`: runs decorated functions on the messages of queues and shared subscriptions."""

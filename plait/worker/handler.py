@@ -1,0 +1,124 @@
+"""Calls a worker's function: builds its arguments from their annotations, and runs it in a thread if it is sync."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+import anyio
+import msgspec
+
+from plait.client.client import Client
+from plait.client.messages import Received
+from plait.wire.errors import SettingInvalid
+
+Argument = Callable[[Client, Received], Any]
+
+
+class Reject(Exception):
+    """Raise this in a handler to dead-letter the message without further attempts."""
+
+
+class Handler:
+    """A function, and how to get each of its arguments from a message."""
+
+    def __init__(self, function: Callable[..., Any], scope: Mapping[str, Any]) -> None:
+        """`scope` has the local names that string annotations may use. Raises SettingInvalid."""
+        self.name: str = getattr(function, "__name__", None) or type(function).__name__
+        self._function = function
+        self._is_async = inspect.iscoroutinefunction(function)
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise SettingInvalid(f"Handler {self.name} is a generator, so calling it does nothing. Remove `yield`.")
+        self._positional: list[Argument] = []
+        self._keywords: dict[str, Argument] = {}
+        has_payload = False
+        for parameter in inspect.signature(function).parameters.values():
+            if parameter.kind is parameter.VAR_KEYWORD:
+                continue
+            if has_payload and (parameter.default is not parameter.empty or parameter.kind is parameter.VAR_POSITIONAL):
+                continue
+            wanted = self._resolve(parameter, scope)
+            argument: Argument
+            if isinstance(wanted, type) and issubclass(wanted, Received):
+                argument = _message
+            elif wanted is Client and self._is_async:
+                argument = _client
+            elif wanted is Client:
+                raise SettingInvalid(
+                    f"Handler {self.name} runs in a thread, where it cannot use plait.Client. Make it `async def`, "
+                    "or use a client from plait.blocking.connect."
+                )
+            elif has_payload:
+                raise SettingInvalid(
+                    f"Handler {self.name} has a second payload parameter, {parameter.name!r}. Annotate it as "
+                    "plait.Leased or plait.Client, or give it a default."
+                )
+            else:
+                self._check_decodable(parameter.name, wanted)
+                argument, has_payload = partial(_payload, wanted), True
+            if parameter.kind is parameter.KEYWORD_ONLY:
+                self._keywords[parameter.name] = argument
+            else:
+                self._positional.append(argument)
+
+    async def call(self, client: Client, message: Received) -> Any:
+        """Return the function's result. Raises its exception, or Reject if the payload cannot be decoded."""
+        call = partial(
+            self._function,
+            *(argument(client, message) for argument in self._positional),
+            **{name: argument(client, message) for name, argument in self._keywords.items()},
+        )
+        if self._is_async:
+            return await call()
+        # The caller limits concurrency. The default limiter would share 40 threads among all handlers.
+        result = await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
+        return await result if inspect.isawaitable(result) else result  # an async function behind a sync decorator
+
+    def _resolve(self, parameter: inspect.Parameter, scope: Mapping[str, Any]) -> Any:
+        """Evaluate one annotation. The others may use names that are imported only for type checking."""
+        if parameter.annotation is parameter.empty:
+            return bytes
+        function = inspect.unwrap(self._function.func if isinstance(self._function, partial) else self._function)
+        annotated = SimpleNamespace(__annotations__={"value": parameter.annotation})
+        try:
+            hints = get_type_hints(annotated, getattr(function, "__globals__", {}), dict(scope), include_extras=True)
+        except (NameError, AttributeError) as error:
+            raise SettingInvalid(
+                f"Cannot resolve the annotation of {parameter.name!r} in handler {self.name}: {error}. Import the "
+                "type at run time, outside `if TYPE_CHECKING`."
+            ) from None
+        return hints["value"]
+
+    def _check_decodable(self, name: str, wanted: Any) -> None:
+        """Refuse at startup a type that would dead-letter every message."""
+        if hasattr(wanted, "model_validate_json"):
+            return
+        try:
+            decodable = not isinstance(msgspec.inspect.type_info(wanted), msgspec.inspect.CustomType)
+        except (TypeError, NameError):
+            return  # msgspec cannot tell, for example for a union of pydantic models
+        if not decodable and wanted is not object:
+            raise SettingInvalid(
+                f"Handler {self.name} cannot decode {name!r} as {wanted!r}. Annotate it as bytes, str, dict, list, "
+                "a dataclass, a msgspec.Struct or a pydantic model."
+            )
+
+
+def _message(client: Client, message: Received) -> Received:
+    return message
+
+
+def _client(client: Client, message: Received) -> Client:
+    return client
+
+
+def _payload(wanted: Any, client: Client, message: Received) -> Any:
+    try:
+        if wanted is bytes:
+            return message.value
+        return message.text if wanted is str else message.json(wanted)
+    except Exception as error:  # validators may raise anything, and would raise it again on a retry
+        raise Reject(f"cannot decode the payload as {getattr(wanted, '__name__', wanted)}: {error}") from error
