@@ -63,7 +63,7 @@ def _load(target: str) -> Worker:
     found = getattr(module, name, None)
     if isinstance(found, Worker):
         return found
-    problem = f"{module_name}:{name} is a {type(found).__name__}, not a plait.Worker"
+    problem = f"{module_name}:{name} is of type {type(found).__name__}, not plait.Worker"
     if not hasattr(module, name):
         problem = f"module {module_name!r} has no attribute {name!r}"
     workers = [key for key, value in vars(module).items() if isinstance(value, Worker)]
