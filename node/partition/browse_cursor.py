@@ -206,6 +206,8 @@ def describe_message(shared: SharedSubscription, record: Record, state: RecordSt
         "state": name,
         "deliveries": state.deliveries,
     }
+    if state.excused:
+        fields["attempts"] = state.deliveries - state.excused
     if state.deliveries:
         fields["first_delivery_ms"] = state.first_delivery_ms
     if state.kind == LEASED:

@@ -56,6 +56,13 @@ def build() -> App:
         "Stops when none are left. Queue messages are acknowledged once they are written, even to a pipe that "
         "is never read. To take only some, use --max instead of `| head`.",
     )
+    app.command(
+        "plait.cli.commands.worker:worker",
+        name="worker",
+        help="Run the handlers of a plait.Worker.\n\n"
+        "Imports TARGET from the current directory. SIGTERM or Ctrl-C lets running handlers finish; a second "
+        "signal exits at once.",
+    )
     app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
     return app
 

@@ -56,6 +56,7 @@ class PeekedMessage(Received):
     """A message and its delivery state at the time of `peek`. Times are Unix milliseconds."""
 
     __slots__ = (
+        "attempts",
         "consumer",
         "deliveries",
         "expires_at_ms",
@@ -74,6 +75,8 @@ class PeekedMessage(Received):
         self.state: State = result["state"]
         self.deliveries: int = result["deliveries"]
         """The delivery count. Peeking does not increase it."""
+        self.attempts: int = result.get("attempts", self.deliveries)
+        """The deliveries that count toward `max_deliveries`, including a current one."""
         self.first_delivery_ms: int | None = result.get("first_delivery_ms")
         self.consumer: str = result.get("consumer", "")
         """The consumer that holds the lease, or "" if the message is not leased."""

@@ -8,12 +8,12 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
-import anyio
 import msgspec
 
 from plait.client.client import Client
 from plait.client.messages import Received
 from plait.wire.errors import SettingInvalid
+from plait.worker.threads import Threads
 
 Argument = Callable[[Client, Received], Any]
 
@@ -64,7 +64,7 @@ class Handler:
             else:
                 self._positional.append(argument)
 
-    async def call(self, client: Client, message: Received) -> Any:
+    async def call(self, client: Client, message: Received, threads: Threads) -> Any:
         """Return the function's result. Raises its exception, or Reject if the payload cannot be decoded."""
         call = partial(
             self._function,
@@ -73,8 +73,7 @@ class Handler:
         )
         if self._is_async:
             return await call()
-        # The caller limits concurrency. The default limiter would share 40 threads among all handlers.
-        result = await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
+        result = await threads.run(call)
         return await result if inspect.isawaitable(result) else result  # an async function behind a sync decorator
 
     def _resolve(self, parameter: inspect.Parameter, scope: Mapping[str, Any]) -> Any:
@@ -121,4 +120,4 @@ def _payload(wanted: Any, client: Client, message: Received) -> Any:
             return message.value
         return message.text if wanted is str else message.json(wanted)
     except Exception as error:  # validators may raise anything, and would raise it again on a retry
-        raise Reject(f"cannot decode the payload as {getattr(wanted, '__name__', wanted)}: {error}") from error
+        raise Reject(f"cannot decode the payload: {error}") from error

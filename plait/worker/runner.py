@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 import traceback
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,14 +17,15 @@ from plait.client.client import Client
 from plait.client.consumer import Consumer
 from plait.client.messages import Leased, Message
 from plait.client.replies import error_reply
+from plait.client.values import JSON
+from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import LeaseLost, NotFound, PlaitError, RecordTooLarge
 from plait.worker.handler import Handler, Reject
 from plait.worker.sources import Declared, QueueSource, Source
+from plait.worker.threads import Threads
 
 logger = logging.getLogger("plait.worker")
 
-ERROR_CHARACTERS_MAX = 250
-"""Longest exception text in a dead letter or reply. The log has the full text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,7 @@ class Runner:
         self._environment = client._connection.environment
         self._source = source
         self._handler = handler
+        self._threads = Threads(handler.name, client._connection.timers)
         self._policy = policy
         self._max_attempts = policy.max_attempts
         self._declared: Declared
@@ -63,6 +67,10 @@ class Runner:
 
     async def run(self) -> None:
         """Consume, and start again after an outage or the deletion of the source. Raises other errors."""
+        with closing(self._threads):
+            await self._run()
+
+    async def _run(self) -> None:
         backoff = Backoff(self._environment.random)
         delay_s = 0.0
         while not self._stopped:
@@ -109,6 +117,7 @@ class Runner:
                         handlers.start_soon(self._work, consumer, await self._next(consumer), slots)
                 except PlaitError as error:
                     failure = error
+            consumer.stop()  # other workers get the prefetched messages while this one drains
         if failure is not None:
             raise failure
 
@@ -144,7 +153,7 @@ class Runner:
             await self._give_up(message, error)
             return
         try:
-            result = await self._handler.call(self._client, message)
+            result = await self._handler.call(self._client, message, self._threads)
         except (Exception, SystemExit) as error:  # a handler's failure must not stop the worker
             await self._on_failure(message, attempt, error)
         except anyio.get_cancelled_exc_class() as error:
@@ -164,7 +173,7 @@ class Runner:
     async def _on_success(self, message: Leased, attempt: int, result: Any) -> None:
         if message.reply_to:
             try:
-                await self._client._replies.reply(message, Message(b"" if result is None else result))
+                await self._client._replies.reply(message, _reply(result))
             except (TypeError, ValueError, RecordTooLarge) as error:
                 await self._on_failure(message, attempt, Reject(f"cannot send the result as a reply: {error}"))
                 return
@@ -181,8 +190,8 @@ class Runner:
             await message.nack(delay_s)
 
     async def _give_up(self, message: Leased, error: str) -> None:
-        await self._client._replies.reply(message, error_reply(error))
         await self._source.reject(self._client, message, error)
+        await self._client._replies.reply(message, error_reply(error))
 
     def _time_left_s(self, message: Leased) -> float:
         """Return how much longer a request's sender waits, by this machine's clock. Infinite for other messages."""
@@ -193,7 +202,13 @@ class Runner:
         return f"message {message.partition}:{message.offset} of {self._source}"
 
 
+def _reply(result: Any) -> Message:
+    if isinstance(result, int | float):  # not a message value, but a natural result
+        return Message(json.dumps(result, allow_nan=False), content_type=JSON)
+    return Message(b"" if result is None else result)
+
+
 def _summary(error: BaseException) -> str:
     """Return text such as "ValueError: no such user", which is valid UTF-8 and of bounded length."""
     text = "".join(traceback.format_exception_only(error)).strip().removeprefix(f"{Reject.__module__}.")
-    return text.encode(errors="backslashreplace").decode()[:ERROR_CHARACTERS_MAX]
+    return shorten_error(text)

@@ -17,6 +17,7 @@ import pytest
 
 import plait
 from plait.client import replies
+from plait.wire.partitioning import partition_for_key
 from plait.worker.runner import Policy
 
 HANG_S = 60
@@ -389,7 +390,7 @@ async def test_expired_request_is_not_handled(client, prefetched):
         await release.wait()
 
     await jobs.publish("slow", partition=0)
-    key = next(key for key in (b"%d" % n for n in range(99)) if partition_of(key, 2) == prefetched)
+    key = next(key for key in (b"%d" % n for n in range(99)) if partition_for_key(key, 2) == prefetched)
     async with serving(app, client):
         await until(lambda: calls)
         with pytest.raises(plait.TimedOut, match="No reply from queue 'jobs'"):
