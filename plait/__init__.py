@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from plait.client.queue_admin import RedriveStatus as RedriveStatus
     from plait.client.reader import Reader as Reader
     from plait.client.receive import ReceivedMessage as ReceivedMessage
+    from plait.client.replies import RequestFailed as RequestFailed
     from plait.client.shared_subscription import SharedConsumer as SharedConsumer
     from plait.client.shared_subscription import SharedSubscription as SharedSubscription
     from plait.client.subscription import Subscription as Subscription
@@ -75,6 +76,8 @@ if TYPE_CHECKING:
     from plait.wire.errors import UnsupportedVersion as UnsupportedVersion
     from plait.wire.errors import WrongKind as WrongKind
     from plait.wire.filters import Filter as Filter
+    from plait.worker.app import Worker as Worker
+    from plait.worker.handler import Reject as Reject
 
 _EXPORTS = {
     "plait.client.queue_admin": ("RedriveStatus", "Redriven"),
@@ -119,6 +122,9 @@ _EXPORTS = {
         "WrongKind",
     ),
     "plait.wire.filters": ("Filter",),
+    "plait.client.replies": ("RequestFailed",),
+    "plait.worker.app": ("Worker",),
+    "plait.worker.handler": ("Reject",),
 }
 _MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
 

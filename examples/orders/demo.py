@@ -70,7 +70,9 @@ def main(stack: ExitStack) -> None:
     for name in [name for name in os.environ if name.startswith("PLAIT_")]:
         del os.environ[name]
     ready = folder / "ready.json"
-    broker = start("plait", "serve", "--native", "127.0.0.1:0", "--data", f"{folder}/data", f"--ready-file={ready}")
+    broker = start(
+        "plait", "serve", "--native", "127.0.0.1:0", "--data", f"{folder}/data", f"--ready-file={ready}"
+    )
     broker.wait_until(ready.exists)
     os.environ["PLAIT_SERVER"] = json.loads(ready.read_text())["native"]
     service = start("uvicorn", "service:api", "--port", "0", "--no-access-log")

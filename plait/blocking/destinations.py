@@ -61,6 +61,8 @@ class Queue(Destination[source.Queue], Receivable[source.Queue]):
     __doc__ = source.Queue.__doc__
 
     consume = make(source.Queue.consume, Consumer)
+    request = call(source.Queue.request)
+    reply = call(source.Queue.reply)
     pause = call(source.Queue.pause)
     resume = call(source.Queue.resume)
     backlog = call(source.Queue.backlog)

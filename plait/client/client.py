@@ -31,6 +31,7 @@ from plait.client.queue import Backlog as Backlog
 from plait.client.queue import Queue as Queue
 from plait.client.queue_admin import delete
 from plait.client.reader import locate
+from plait.client.replies import Replies
 from plait.client.tasks import BackgroundTasks
 from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
@@ -75,6 +76,7 @@ class Client:
         self._tasks = BackgroundTasks(connection, self._on_end)
         self._closing: Future[None] | None = None
         self._closed = threading.Event()
+        self._replies = Replies(self)
 
     @property
     def cluster_id(self) -> str:

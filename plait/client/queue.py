@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
+from typing import Unpack
 
 import anyio
 
 from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
+from plait.client.delivery import DeliveryOptions
 from plait.client.destination import Destination
 from plait.client.durations import Duration, seconds
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
+from plait.client.messages import Headers, Message, Received
 from plait.client.queue_admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
 from plait.client.receive import Receivable
+from plait.client.replies import REQUEST_S, error_reply
+from plait.client.values import Text, Value
 from plait.wire.errors import StorageDamaged
 
 
@@ -62,6 +67,33 @@ class Queue(Destination, Browsable, Receivable):
         options = {name: value for name, value in requested.items() if value}
         attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)
         return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions, idle_timeout_s)
+
+    async def request(
+        self,
+        value: Value,
+        *,
+        timeout_s: Duration = REQUEST_S,
+        key: Text | None = None,
+        headers: Headers | None = None,
+        **delivery: Unpack[DeliveryOptions],
+    ) -> Received:
+        """Publish a message, and return the reply that a `Worker` or a caller of `reply` sends.
+
+        Raises TimedOut after `timeout_s` seconds, when the request also expires. A consumer may already have
+        started on it. Raises RequestFailed if the reply is an error, and the errors of `publish`.
+        """
+        message = Message(value, key=key, headers=headers, **delivery)
+        return await self._client._replies.request(self, message, seconds(timeout_s))
+
+    async def reply(
+        self, request: Received, value: Value = b"", *, headers: Headers | None = None, error: str | None = None
+    ) -> bool:
+        """Reply to a request with `value`, or with `error`, which makes the requester raise RequestFailed.
+
+        This does not acknowledge the request. Returns False if it has no reply queue, or that queue is gone.
+        """
+        message = Message(value, headers=headers) if error is None else error_reply(error)
+        return await self._client._replies.reply(request, message)
 
     async def pause(self) -> None:
         """Pause delivery to all consumers until `resume`. Publishing and existing leases are unaffected."""

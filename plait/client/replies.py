@@ -99,8 +99,7 @@ class Replies:
             del self._targets[name]
 
     def _start(self) -> Future[None]:
-        if self._connection.closed:
-            raise closed_error()
+        self._connection.check_usable()
         if self._ready is None:
             self._name = f"replies.{self._connection.environment.random.getrandbits(96):024x}"
             self._ready = Future()

@@ -205,7 +205,9 @@ class Worker:
 
     def _handlers(self) -> list[tuple[_Registration, Handler]]:
         if not self._registrations:
-            raise SettingInvalid("The worker has no handlers. Add one with @app.queue(...) or @app.subscription(...).")
+            raise SettingInvalid(
+                "The worker has no handlers. Add one with @app.queue(...) or @app.subscription(...)."
+            )
         return [(each, Handler(each.function, each.scope)) for each in self._registrations]
 
     @contextmanager
@@ -230,7 +232,10 @@ class Worker:
 
 
 def _policy(concurrency: int, max_attempts: int, backoff_s: Duration, backoff_max_s: Duration) -> Policy:
-    for name, value, high in ("concurrency", concurrency, CONCURRENCY_MAX), ("max_attempts", max_attempts, MAX_DELIVERIES):
+    for name, value, high in (
+        ("concurrency", concurrency, CONCURRENCY_MAX),
+        ("max_attempts", max_attempts, MAX_DELIVERIES),
+    ):
         if type(value) is not int or not 1 <= value <= high:
             raise SettingInvalid(f"{name} must be an integer from 1 to {high:,}, got {value!r}.")
     delays_s = _check_seconds("backoff_s", backoff_s), _check_seconds("backoff_max_s", backoff_max_s)
@@ -240,7 +245,9 @@ def _policy(concurrency: int, max_attempts: int, backoff_s: Duration, backoff_ma
 def _check_seconds(name: str, duration: Duration) -> float:
     value = seconds(duration)
     if not isinstance(value, int | float) or not 0 <= value <= I31_MAX // 1000:
-        raise SettingInvalid(f"{name} must be a number of seconds from 0 to {I31_MAX // 1000:,}, got {duration!r}.")
+        raise SettingInvalid(
+            f"{name} must be a number of seconds from 0 to {I31_MAX // 1000:,}, got {duration!r}."
+        )
     return value
 
 

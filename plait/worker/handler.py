@@ -31,14 +31,18 @@ class Handler:
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise SettingInvalid(f"Handler {self.name} is a generator, so calling it does nothing. Remove `yield`.")
+            raise SettingInvalid(
+                f"Handler {self.name} is a generator, so calling it does nothing. Remove `yield`."
+            )
         self._positional: list[Argument] = []
         self._keywords: dict[str, Argument] = {}
         has_payload = False
         for parameter in inspect.signature(function).parameters.values():
             if parameter.kind is parameter.VAR_KEYWORD:
                 continue
-            if has_payload and (parameter.default is not parameter.empty or parameter.kind is parameter.VAR_POSITIONAL):
+            if has_payload and (
+                parameter.default is not parameter.empty or parameter.kind is parameter.VAR_POSITIONAL
+            ):
                 continue
             wanted = self._resolve(parameter, scope)
             argument: Argument
@@ -83,7 +87,9 @@ class Handler:
         function = inspect.unwrap(self._function.func if isinstance(self._function, partial) else self._function)
         annotated = SimpleNamespace(__annotations__={"value": parameter.annotation})
         try:
-            hints = get_type_hints(annotated, getattr(function, "__globals__", {}), dict(scope), include_extras=True)
+            hints = get_type_hints(
+                annotated, getattr(function, "__globals__", {}), dict(scope), include_extras=True
+            )
         except (NameError, AttributeError) as error:
             raise SettingInvalid(
                 f"Cannot resolve the annotation of {parameter.name!r} in handler {self.name}: {error}. Import the "

@@ -27,7 +27,6 @@ from plait.worker.threads import Threads
 logger = logging.getLogger("plait.worker")
 
 
-
 @dataclass(frozen=True, slots=True)
 class Policy:
     """A handler's limits. See `Worker.queue`."""
@@ -181,7 +180,9 @@ class Runner:
 
     async def _on_failure(self, message: Leased, attempt: int, error: BaseException) -> None:
         delay_s = self._policy.delay_s(attempt, self._environment.random.random())
-        failed = f"{self._handler.name} failed on {self._describe(message)}, attempt {attempt} of {self._max_attempts}"
+        failed = (
+            f"{self._handler.name} failed on {self._describe(message)}, attempt {attempt} of {self._max_attempts}"
+        )
         if isinstance(error, Reject) or attempt >= self._max_attempts or delay_s >= self._time_left_s(message):
             logger.error("%s; dead-lettering it", failed, exc_info=error)
             await self._give_up(message, _summary(error))
