@@ -128,7 +128,8 @@ class Replies:
                         self._ready = Future()
                 await anyio.sleep(backoff.next_s())
         finally:
-            for future in (self._ready, *self._waiting.values()):
+            self._ready.reject(failure)
+            for future in self._waiting.values():
                 future.reject(failure)
             self._ready = None
 

@@ -30,7 +30,7 @@ MAX_ATTEMPTS = 5
 BACKOFF_S = 1.0
 BACKOFF_MAX_S = 300.0
 CONCURRENCY_MAX = 10_000
-DRAIN_TIMEOUT_S = 25.0
+DRAIN_TIMEOUT_S = 25
 """Default wait for running handlers at shutdown. Kubernetes kills a pod after 30 seconds."""
 STOP_POLL_S = 0.05
 """How often a worker checks for `stop`, which a signal handler or another thread may call."""
@@ -176,7 +176,8 @@ class Worker:
                     except Unavailable as error:
                         logger.warning("Cannot connect; retrying: %s", error)
                     else:
-                        return await self.serve(client, drain_timeout_s=drain_timeout_s)
+                        await self.serve(client, drain_timeout_s=drain_timeout_s)
+                        return
                 self._stopping = False
 
         with self._stop_on_signals():

@@ -1,4 +1,4 @@
-"""Calls a worker's function: builds its arguments from their annotations, and runs it in a thread if it is sync."""
+"""Calls a worker's function: builds the arguments from annotations, and uses a thread if it is sync."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ class Handler:
                 argument = _client
             elif wanted is Client:
                 raise SettingInvalid(
-                    f"Handler {self.name} runs in a thread, where it cannot use plait.Client. Make it `async def`, "
-                    "or use a client from plait.blocking.connect."
+                    f"Handler {self.name} runs in a thread, where it cannot use plait.Client. Make it "
+                    "`async def`, or use a client from plait.blocking.connect."
                 )
             elif has_payload:
                 raise SettingInvalid(
@@ -107,8 +107,8 @@ class Handler:
             return  # msgspec cannot tell, for example for a union of pydantic models
         if not decodable and wanted is not object:
             raise SettingInvalid(
-                f"Handler {self.name} cannot decode {name!r} as {wanted!r}. Annotate it as bytes, str, dict, list, "
-                "a dataclass, a msgspec.Struct or a pydantic model."
+                f"Handler {self.name} cannot decode {name!r} as {wanted!r}. Annotate it as bytes, str, dict, "
+                "list, a dataclass, a msgspec.Struct or a pydantic model."
             )
 
 

@@ -37,7 +37,7 @@ class Policy:
     backoff_max_s: float
 
     def delay_s(self, attempt: int, jitter: float) -> float:
-        """Return the delay after a failed attempt: 50% to 100% of a bound that doubles. `jitter` is from 0 to 1."""
+        """Return the delay after a failed attempt: 50% to 100% of a doubling bound, as `jitter` goes 0 to 1."""
         return min(self.backoff_s * 2.0 ** (attempt - 1), self.backoff_max_s) * (1 + jitter) / 2
 
 
@@ -105,7 +105,7 @@ class Runner:
         return consumer
 
     async def _consume(self, consumer: Consumer) -> None:
-        """Start a task per message. An error of the consumer is raised after the running handlers have finished."""
+        """Start a task per message. An error of the consumer is raised after the running handlers finish."""
         slots = anyio.Semaphore(self._policy.concurrency)
         failure: PlaitError | None = None
         async with consumer, anyio.create_task_group() as handlers:
@@ -163,7 +163,7 @@ class Runner:
             await self._on_success(message, attempt, result)
 
     async def _attempt(self, message: Leased) -> int:
-        """Return the number of this attempt, which omits deliveries that were lost through no fault of the message."""
+        """Return the number of this attempt, not counting deliveries lost through no fault of the message."""
         if message.deliveries == 1:
             return 1
         page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)
@@ -195,7 +195,7 @@ class Runner:
         await self._client._replies.reply(message, error_reply(error))
 
     def _time_left_s(self, message: Leased) -> float:
-        """Return how much longer a request's sender waits, by this machine's clock. Infinite for other messages."""
+        """Return how much longer a requester waits, by the local clock. Infinite if this is not a request."""
         ttl_ms = message.delivery.ttl_ms if message.reply_to and isinstance(self._source, QueueSource) else None
         return (message.timestamp_ms + ttl_ms - self._environment.wall_ms()) / 1000 if ttl_ms else math.inf
 

@@ -116,7 +116,7 @@ async def _create_if_missing(client: Client, name: str) -> None:
 
 
 def _is_kept(header: tuple[str, bytes | None]) -> bool:
-    """Return whether a dead letter keeps the header. A topic stores invalid delivery options, but a queue does not."""
+    """Return whether a dead letter keeps the header. Unlike topics, queues refuse invalid delivery options."""
     try:
         read_delivery([header])
     except BadRequest:

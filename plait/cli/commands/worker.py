@@ -23,7 +23,7 @@ def worker(
     *,
     drain_timeout: Annotated[
         Duration, Parameter(help="How long running handlers may take after SIGTERM or Ctrl-C (default: 25s).")
-    ] = round(DRAIN_TIMEOUT_S * 1000),
+    ] = DRAIN_TIMEOUT_S * 1000,
     backend: Annotated[Literal["asyncio", "trio"], Parameter(help="Event loop for async handlers.")] = "asyncio",
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
