@@ -147,7 +147,7 @@ class Runner:
     async def _process(self, message: Leased) -> None:
         attempt = await self._attempt(message)
         if attempt > self._max_attempts:
-            error = f"No attempts left after {attempt - 1}. The last one crashed the worker or lost its lease."
+            error = f"No attempts left after {attempt - 1}. It may have crashed the worker or outlasted its lease."
             logger.error("Dead-lettering %s: %s", self._describe(message), error)
             await self._give_up(message, error)
             return

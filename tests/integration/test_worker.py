@@ -162,7 +162,7 @@ async def test_lower_limit_and_dead_letter_queue_of_the_queue_apply(client):
 
 
 async def test_uncounted_requeues_use_no_attempts(client):
-    jobs, app, calls = await client.queue("jobs"), plait.Worker(), []
+    jobs, app, calls = await client.queue("jobs", max_deliveries=2), plait.Worker(), []
     await jobs.publish_many([b"one", b"two"])
     with pytest.raises(KeyError):  # noqa: PT012 - a consumer that fails with two messages is not their failure
         async with jobs.consume() as consumer:
