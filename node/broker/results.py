@@ -215,6 +215,8 @@ class PeekedMessage:
     headers: bytes
     state: str
     deliveries: int
+    attempts: int | UnsetType = UNSET
+    """Deliveries that count toward `max_deliveries`. Unset if all do."""
     first_delivery_ms: int | UnsetType = UNSET
     consumer: str | UnsetType = UNSET
     lease_id: int | UnsetType = UNSET

@@ -19,7 +19,7 @@ from plait.client.messages import Leased, Message
 from plait.client.replies import error_reply
 from plait.client.values import JSON
 from plait.wire.dead_letters import shorten_error
-from plait.wire.errors import LeaseLost, NotFound, PlaitError, RecordTooLarge
+from plait.wire.errors import LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
 from plait.worker.handler import Handler, Reject
 from plait.worker.sources import Declared, QueueSource, Source
 from plait.worker.threads import Threads
@@ -128,7 +128,12 @@ class Runner:
             # The broker's clock decides. If it delivers the request again, the request has not expired.
             self._released = ready[0].offset
             consumer.release_soon(ready[0])
-        return await anext(consumer)
+        while True:
+            try:
+                return await anext(consumer)
+            except Unavailable as error:  # the consumer reattaches by itself
+                logger.warning("Cannot consume %s; waiting for the broker: %s", self._source, error)
+                await self._client._connection.wait_until_up(math.inf)
 
     async def _work(self, consumer: Consumer, message: Leased, slots: anyio.Semaphore) -> None:
         self.running += 1

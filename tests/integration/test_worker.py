@@ -168,6 +168,7 @@ async def test_uncounted_requeues_use_no_attempts(client):
         async with jobs.consume() as consumer:
             await anext(consumer), await anext(consumer)
             raise KeyError
+    assert [(each.deliveries, each.attempts) for each in await jobs.peek()] == [(1, 0)] * 2
 
     @app.queue("jobs", max_attempts=2, **FAST)
     async def handle(message: plait.Leased):
