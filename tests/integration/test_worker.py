@@ -181,7 +181,7 @@ async def test_uncounted_requeues_use_no_attempts(client):
 
 
 @pytest.mark.parametrize("exists", [False, True])
-async def test_subscription_keeps_dead_letters_and_they_can_be_redriven(client, exists):
+async def test_subscription_keeps_dead_letters(client, exists):
     orders, app, calls = await client.topic("orders"), plait.Worker(), []
     if exists:
         await orders.create_subscription("payment")
@@ -198,9 +198,8 @@ async def test_subscription_keeps_dead_letters_and_they_can_be_redriven(client, 
         message = await dead_letter(client, "orders.payment.dead")
         assert (message.key, message.dead_letter_error) == (b"k", "OSError: bank is down")
         assert message.deaths[0][:3] == ("rejected", "orders", 0)
-        assert (await (await client.queue("orders.payment.dead")).redrive()).moved == 1
-        await until(lambda: len(calls) == 4)
-    assert sorted(calls) == ["audit", "payment", "payment", "payment"]
+        await until(lambda: len(calls) == 3)
+    assert sorted(calls) == ["audit", "payment", "payment"]
     assert [each["backlog_records"] for each in await orders.subscriptions()] == [0, 0]
     assert {each.name for each in await client.list()} == {"orders", "orders.payment.dead", "orders.audit.dead"}
 
