@@ -14,7 +14,7 @@ import plait
 @asynccontextmanager
 async def lifespan(api: FastAPI) -> AsyncIterator[None]:
     # The client retries a refused publish until its deadline, so keep that short for a web request.
-    async with plait.connect(os.environ.get("PLAIT_SERVER", "127.0.0.1:4150"), deadline_s=2) as client:
+    async with plait.connect(os.environ.get("PLAIT_SERVER", "127.0.0.1:4150"), deadline_s=3) as client:
         api.state.orders = await client.topic("orders")
         api.state.invoices = await client.queue("invoices", max_backlog_records=10)
         yield

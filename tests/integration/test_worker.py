@@ -429,3 +429,28 @@ def test_blocking_request_and_reply(plait_broker):
         thread.join()
         with pytest.raises(plait.SettingInvalid, match="timeout_s"):
             jobs.request("three", timeout_s=0)
+
+
+def test_cancelling_serve_on_asyncio_requeues_without_using_an_attempt(plait_broker):
+    app, started = plait.Worker(), []
+
+    @app.queue("jobs", max_attempts=1)
+    async def handle(text: str) -> str:
+        started.append(text)
+        await asyncio.sleep(0 if text == "ping" else HANG_S)
+        return "pong"
+
+    async def main():
+        client = await plait.connect(plait_broker.address, namespace=plait_broker.namespace)  # never closed
+        jobs, task = await client.queue("jobs"), asyncio.create_task(app.serve(client))
+        assert (await jobs.request("ping")).text == "pong"
+        await jobs.publish("slow")
+        await until(lambda: "slow" in started)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        async with jobs.consume() as consumer:
+            message = await asyncio.wait_for(anext(consumer), HANG_S)
+            assert (message.text, message.deliveries) == ("slow", 1)
+
+    asyncio.run(main())
