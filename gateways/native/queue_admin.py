@@ -31,6 +31,7 @@ def redrive(session: Session, request: Redrive, _: memoryview) -> None:
         names.qualify(request.origin),
         names.prefix,
         request.limit or NO_LIMIT,
+        subscription=names.qualify(request.subscription),
     )
     promise = session.broker.queues.redrive(names.qualify(request.name), spec)
     session.reply(request.correlation, promise)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import RedriveProgress
@@ -92,12 +92,14 @@ class QueueAdmin:
         target = self._metadata.catalogue.topic(spec.target) if spec.target else queue
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
+        if spec.subscription:
+            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
         if not spec.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
         spec = spec._replace(shared_limit=spec.limit < NO_LIMIT and len(queue.groups) > 1)
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
-        command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(spec)]
+        command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, spec.to_list()]
         for begun, group in enumerate(queue.groups[:1] if spec.shared_limit else queue.groups):
             try:
                 await self._rpc.call(group, IdempotentCommandRpc(command)).wait()
@@ -125,7 +127,7 @@ class QueueAdmin:
         queue = await self._queue(name)
         last = (await self._statuses(queue))[:1] if stop else []
         empty_redrive = (
-            [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(RedriveSpec(last[0].token, limit=0))] if last else []
+            [Command.REDRIVE, QUEUE_SUBSCRIPTION, RedriveSpec(last[0].token, limit=0).to_list()] if last else []
         )
         for group in queue.groups if stop else ():
             if empty_redrive:  # record the token, so that a late handover from the previous partition is ignored

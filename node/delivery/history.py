@@ -43,6 +43,8 @@ ABORTED = 111
 """The transaction that published the record was aborted."""
 REDRIVE_CANCELLED = 112
 """The record was not moved, because its redrive was stopped or its target was deleted."""
+REDRIVEN = 113
+"""A redrive returned the record's dead letter to the subscription."""
 DISCARDED = 200
 """Added to a dead-letter reason code when the record was discarded instead of dead-lettered."""
 
@@ -57,6 +59,7 @@ EVENT_NAMES = {
     SEEK: "sought",
     CLAIMED: "claimed",
     REDRIVE_STARTED: "taken-back",
+    REDRIVEN: "redriven",
     ABORTED: "aborted",
     REDRIVE_CANCELLED: "stayed",
     **dict.fromkeys(REASONS, "given-up"),

@@ -1,8 +1,8 @@
-"""Withhold records from consumers while a redrive moves them to another queue."""
+"""Withhold records from consumers while a redrive moves them, and reopen those that it returns."""
 
 from __future__ import annotations
 
-from node.delivery.history import REDRIVE_CANCELLED, REDRIVE_STARTED
+from node.delivery.history import REDRIVE_CANCELLED, REDRIVE_STARTED, REDRIVEN
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, FREE, UNDELIVERED, moving_state, unmoved_state
 from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, extend
@@ -45,3 +45,12 @@ def unlock_from_redrive(shared: SharedSubscription, first: int, last: int) -> No
             window.leave(low, high, state)
             window.enter(low, high, unmoved_state(state))
     window.lower_end()
+
+
+def reopen(shared: SharedSubscription, offset: int) -> None:
+    """Make a finished record undelivered again. After a seek it may be unsettled already, and is left as it is."""
+    window = shared.window
+    if offset < window.end and window.states.get(offset) is None:
+        shared.history.record(REDRIVEN, offset, offset)
+        window.enter(offset, offset, UNDELIVERED)
+        window.lower_end()

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import chain, pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS
 from node.records.cache import RecordCache
 from node.records.entries import Command
-from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head
+from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head, subscription_of
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.state.redrive import RedriveSpec
+from node.state.redrive import NO_SUBSCRIPTION, RedriveSpec
 from node.structures.ranges import Range, extend
 from plait.wire.batch import iterate_run
-from plait.wire.dead_letters import read_deaths
+from plait.wire.dead_letters import SUBSCRIPTION, read_deaths
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.partitioning import partition_for_key
 from plait.wire.priority_batch import partitioning_key
@@ -32,6 +33,8 @@ WAITING_RECORDS_MAX = 4 * MOVE_RECORDS
 """Number of selected but not yet moved records at which a redrive stops selecting more."""
 SELECT_RANGES_MAX = 64
 """Maximum record ranges that one redrive step selects, counted separately for each target."""
+REDELIVER_RECORDS = 64
+"""Records that one command returns to a subscription. A retry must name the same ones, so this cannot change."""
 NOT_A_DEAD_LETTER = "no dead letter"
 NO_QUEUE = "its queue is gone"
 FROM_TOPIC = "it comes from a topic"
@@ -39,8 +42,23 @@ OTHER_DEAD_LETTER_QUEUE = "its queue has other dead letters"
 """Reasons for skipping a record. They are stored in the log and sent to clients, so they must not change."""
 
 
+class _DeadLetter(NamedTuple):
+    """What a redrive needs to know about a record of the dead-letter queue."""
+
+    offset: int
+    origins: list[str]
+    """The queues and topics that dead-lettered it, newest first."""
+    key: bytes | None
+    """Its key or message group."""
+    subscription: str
+    """The shared subscription that last dead-lettered it, or an empty string."""
+    original_offset: int
+    producer_id: int
+    """The producer that stored it here, or -1 if it has no `subscription`."""
+
+
 class RedriveMover:
-    """Moves a partition's dead letters back to their source queues or a given target, one batch at a time."""
+    """Moves a partition's dead letters back to their sources or a given target, one batch at a time."""
 
     def __init__(
         self,
@@ -123,7 +141,7 @@ class RedriveMover:
         if self._origin.group in groups[:-1]:
             following = groups[groups.index(self._origin.group) + 1]
             spec = redrive.spec._replace(limit=redrive.remaining)
-            command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(spec)]
+            command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, spec.to_list()]
             await self._context.submit_to_leader(following, command).wait()
         if term == self._term:
             await self._submit([Command.REDRIVE_PASSED, QUEUE_SUBSCRIPTION, redrive.number]).wait()
@@ -143,20 +161,19 @@ class RedriveMover:
         until = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
         skipped: dict[str, int] = {}
-        for offset, origins, key in await _read(
-            source, shared.window.free_ranges(first, until - 1) if first < until else []
-        ):
-            if spec.origin and spec.origin not in origins[:1]:
+        for letter in await _read(source, shared.window.free_ranges(first, until - 1) if first < until else []):
+            offset = letter.offset
+            if spec.origin and spec.origin not in letter.origins[:1]:
+                continue
+            if spec.subscription and spec.subscription != letter.subscription:
                 continue
             if not left:
                 until = offset
                 break
-            target, reason = self._choose_target(spec, origins)
-            if target is None:
+            name, reason = self._route(spec, letter)
+            if not name:
                 skipped[reason] = skipped.get(reason, 0) + 1
                 continue
-            partition = partition_for_key(key, len(target.groups)) if key is not None else 0
-            name = f"{target.name}/{partition}/{target.groups[partition]}"
             extend(picks.setdefault(name, []), offset, offset)
             left -= 1
             if sum(map(len, picks.values())) == SELECT_RANGES_MAX:
@@ -166,6 +183,33 @@ class RedriveMover:
             chosen = [[target, ranges] for target, ranges in picks.items()]
             command = [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())]
             await self._submit(command).wait()
+
+    def _route(self, spec: RedriveSpec, letter: _DeadLetter) -> tuple[str, str]:
+        """Return the name of a message's target partition, or an empty name and the reason to skip it."""
+        target, reason = self._choose_target(spec, letter.origins)
+        if target is not None:
+            partition = partition_for_key(letter.key, len(target.groups)) if letter.key is not None else 0
+            return f"{target.name}/{partition}/{target.groups[partition]}", ""
+        if reason == FROM_TOPIC and self._context.features() >= ACCOUNTING_FEATURE:
+            return self._source_subscription(letter)
+        return "", reason
+
+    def _source_subscription(self, letter: _DeadLetter) -> tuple[str, str]:
+        """Like `_route`, for a message whose headers name a topic.
+
+        Its producer id, which clients cannot use, gives the partition and shows that the headers are not forged.
+        """
+        topic = self._context.topic(letter.origins[0])
+        subscription_id, group = subscription_of(letter.producer_id)
+        if topic is None or group not in topic.groups:
+            return "", FROM_TOPIC
+        found = self._context.subscriptions(topic.topic_id)[1].get(letter.subscription)
+        # The filter of a recreated subscription may not match the message.
+        if found is None or (found.subscription_id != subscription_id and found.settings.filter is not None):
+            return "", NO_SUBSCRIPTION
+        if found.settings.dead_letter != self._origin.queue:
+            return "", OTHER_DEAD_LETTER_QUEUE
+        return f"{topic.name}/#{found.subscription_id}/{group}", ""
 
     def _choose_target(self, spec: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
         """Return a message's target queue, or None and the reason to skip it.
@@ -211,6 +255,9 @@ class RedriveMover:
             if term == self._term:
                 await self._submit([Command.REDRIVE_BACK, QUEUE_SUBSCRIPTION, number, target]).wait()
             return
+        if "/#" in target:
+            await self._redeliver(source, term, target)
+            return
         batch, moved = await pack_head(source, outbox, redrive.producer_id(group), kept_headers)
         if term == self._term:
             await self._context.send_dead_letters(target, group, batch).wait()
@@ -218,17 +265,35 @@ class RedriveMover:
         if term == self._term:
             await self._submit([Command.REDRIVEN, QUEUE_SUBSCRIPTION, number, target, *moved]).wait()
 
+    async def _redeliver(self, source: RecordCache, term: int, target: str) -> None:
+        """Ask a shared subscription to deliver the originals of its next dead letters again."""
+        number, outbox = self._state.redrive.number, self._state.redrive.outboxes[target]
+        subscription_id, group = map(int, target.partition("/#")[2].split("/"))
+        head, step = outbox.head(), [number, outbox.moved]
+        first, last = head.first, min(head.last, head.first + REDELIVER_RECORDS - 1)
+        offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]
+        if term != self._term:
+            return
+        command = [Command.REDELIVER, subscription_id, self._origin.group, step, offsets]
+        refusals = await self._context.submit_to_leader(group, command).wait()
+        if term == self._term:
+            await self._submit(
+                [Command.REDELIVERED, QUEUE_SUBSCRIPTION, number, target, first, last, refusals]
+            ).wait()
 
-async def _read(source: RecordCache, ranges: list[Range]) -> list[tuple[int, list[str], bytes | None]]:
-    """Read each record's offset, dead-letter origins (newest first), and key or message group."""
-    found: list[tuple[int, list[str], bytes | None]] = []
+
+async def _read(source: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
+    found: list[_DeadLetter] = []
     for first, last in ranges:
         while first <= last:
             runs, following = source.runs(first, last)
             for record in chain.from_iterable(iterate_run(run) for run in runs):
-                origins = [event.queue for event in read_deaths(record.headers)]
+                deaths = read_deaths(record.headers)
+                origins, original = [each.queue for each in deaths], deaths[0].offset if deaths else -1
                 key = record.key if record.key is not None else partitioning_key(record.headers)
-                found.append((record.offset, origins, key))
+                subscription = (dict(record.headers).get(SUBSCRIPTION) or b"").decode(errors="replace")
+                producer_id = source.producer_id(record.offset) if subscription else -1
+                found.append(_DeadLetter(record.offset, origins, key, subscription, original, producer_id))
             if following <= last:
                 await source.load(following)
             first = following

@@ -125,7 +125,9 @@ class Command(IntEnum):
     ranges match any record.
     """
     REDRIVE = 22
-    """(subscription, [token, target, origin, namespace, limit, shared limit]): start a redrive."""
+    """(subscription, [token, target, origin, namespace, limit, shared limit, source subscription]): start a
+    redrive. The last field is optional, and needs ACCOUNTING_FEATURE.
+    """
     REDRIVE_STEP = 23
     """(subscription, number, at, until, [[target, ranges], ...], [[reason, records], ...]): advance the scan from
     `at` to `until`, put the unleased records of the ranges into outboxes, and count the skipped records.
@@ -170,6 +172,13 @@ class Command(IntEnum):
     SETTINGS_BARRIER = 73
     """(catalogue version): forbid leaders to serve with older settings (node/partition/settings_barrier.py)."""
 
+    REDELIVER = 100
+    """(subscription id, dead-letter queue's Raft group, [redrive number, sequence], offsets): make a topic's
+    subscription deliver finished records again. Returns the refusals as [[index in offsets, reason], ...].
+    """
+    REDELIVERED = 101
+    """(subscription, number, target, first, last, refusals): like REDRIVEN, but the refused records stay."""
+
 
 COMMANDS_SINCE: dict[int, int] = {
     Command.REJECT: ATTRIBUTES_FEATURE,
@@ -178,6 +187,8 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.ACK_IN_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
     Command.END_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
     Command.DROP_UNDECODABLE: ACCOUNTING_FEATURE,
+    Command.REDELIVER: ACCOUNTING_FEATURE,
+    Command.REDELIVERED: ACCOUNTING_FEATURE,
     Command.COMPACT: EXTENDED_OPERATIONS_FEATURE,
     Command.COMPACTED: EXTENDED_OPERATIONS_FEATURE,
     Command.SET_DEAD_LETTER_TARGET: EXTENDED_OPERATIONS_FEATURE,

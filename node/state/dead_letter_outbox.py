@@ -239,6 +239,14 @@ def producer_of(group: int, target: DeadLetterTarget) -> int:
     return OUTBOX_PRODUCERS + redirected + group
 
 
+def subscription_of(producer_id: int) -> tuple[int, int]:
+    """Return the (subscription id, Raft group) in the producer id of a shared subscription's outbox.
+
+    For any other producer, the group is not one of a topic.
+    """
+    return divmod(max(0, producer_id - OUTBOX_PRODUCERS), 1 << GROUP_BITS)
+
+
 def is_outbox_of_queue(producer_id: int) -> bool:
     """Return whether a producer id belongs to a queue's outbox rather than a client, redrive or topic."""
     number = (producer_id - OUTBOX_PRODUCERS) >> GROUP_BITS

@@ -258,7 +258,7 @@ class PartitionState:
         subscribed = parts.get("subscribed", {})
         for name, held in shared:
             yield
-            until = subscribed[name][-1] if name in subscribed else NO_FILTER
+            until = subscribed[name][3] if name in subscribed else NO_FILTER
             state.shared[name] = yield from restore_subscription(held, until)
             state.shared[name].history.since_ms = log_time_ms
             state.shared[name].window.lost_several = set(parts.get("lost_several", {}).get(name, ()))

@@ -10,6 +10,9 @@ resends the same batches and the targets deduplicate them.
 
 A target's name includes its Raft group ("orders/3/17"), so a recreated queue is a different target. Records that
 may have reached the deleted queue are never sent to the new one, and can stay without being duplicated.
+
+A target can also be a shared subscription in one partition of a topic ("sales/#12/17", with its id). Nothing is
+published then: the topic's partition delivers the original records again (REDELIVER), and REDELIVERED confirms it.
 """
 
 from __future__ import annotations
@@ -28,6 +31,9 @@ CANCEL_RECORDS_MAX = 100
 """Maximum records that one command takes back out of the outboxes."""
 TARGET_DELETED = "where it was to go is deleted"
 """The reason reported for records whose target was deleted. Snapshots store this text, so it must not change."""
+NO_SUBSCRIPTION = "its subscription is gone"
+ORIGINAL_REMOVED = "its topic no longer has it"
+"""Reasons why a subscription refuses a dead letter. Snapshots store them too."""
 _REDRIVEN = 0
 """The reason code in redrive outboxes. It is not a key of `record_state.REASONS`."""
 
@@ -47,6 +53,12 @@ class RedriveSpec(NamedTuple):
     """The maximum number of messages to move."""
     shared_limit: bool = False
     """Whether the limit covers all partitions. They then run in turn, each passing on the unused part."""
+    subscription: str = ""
+    """If set, only messages last dead-lettered by a shared subscription with this name are moved."""
+
+    def to_list(self) -> list[Any]:
+        """Return the fields for a command or snapshot, without an empty `subscription`, as older nodes expect."""
+        return list(self if self.subscription else self[:-1])
 
 
 @dataclass(slots=True)
@@ -115,6 +127,12 @@ class Redrive:
         self.waiting -= last - first + 1
         return True
 
+    def count_refused(self, reason: str) -> None:
+        """Count a confirmed record as staying instead. It does not use up the message limit."""
+        self.moved -= 1
+        self.remaining += 1
+        self.stayed[reason] = self.stayed.get(reason, 0) + 1
+
     def cancel_target(self, target: str) -> list[Range]:
         """Remove and return up to CANCEL_RECORDS_MAX records bound for a deleted target."""
         outbox = self.outboxes.get(target)
@@ -158,7 +176,7 @@ class Redrive:
             return []
         return [
             self.number,
-            list(self.spec),
+            self.spec.to_list(),
             self.scan_offset,
             self.end_offset,
             self.remaining,

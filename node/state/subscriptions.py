@@ -25,13 +25,15 @@ NO_FILTER = HIGHEST_OFFSET
 class TopicSubscription:
     """The id, dead-letter outbox and filter progress of a topic's shared subscription in one partition."""
 
-    __slots__ = ("outbox", "shared", "subscription_id", "trimmed_records")
+    __slots__ = ("outbox", "redriven", "shared", "subscription_id", "trimmed_records")
 
     def __init__(self, subscription_id: int, shared: SharedSubscription, filtered_until: int = NO_FILTER) -> None:
         self.subscription_id = subscription_id
         """The id in the catalogue. A later subscription of the same name has a higher id."""
         self.shared = shared
         self.outbox = Outbox()
+        self.redriven: dict[int, tuple[list[int], list[list[Any]]]] = {}
+        """The step and result of the last REDELIVER, by the Raft group of the dead-letter queue."""
         self.trimmed_records = 0
         """The number of unsettled records that retention removed."""
         if shared.window.filtered_until != filtered_until:
@@ -79,13 +81,15 @@ class TopicSubscription:
 
     def snapshot(self) -> list[Any]:
         """Encode the state for a snapshot, except the delivery state in `shared`, which is stored separately."""
-        return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.filtered_until]
+        redriven = ([group, *last] for group, last in sorted(self.redriven.items()))
+        return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.filtered_until, *redriven]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any], shared: SharedSubscription) -> TopicSubscription:
-        subscription_id, outbox, trimmed_records, filtered_until = snapshot
+        subscription_id, outbox, trimmed_records, filtered_until, *redriven = snapshot
         found = cls(subscription_id, shared, filtered_until)
         found.outbox, found.trimmed_records = Outbox.restored(outbox), trimmed_records
+        found.redriven = {group: (step, refusals) for group, step, refusals in redriven}
         return found
 
 

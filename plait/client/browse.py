@@ -120,7 +120,7 @@ class TraceEvent:
     """Time of the event, in Unix milliseconds."""
     what: str
     """The event type. Leases: leased, acked, returned, lease-ended, consumer-gone, claimed. Dead-lettering and
-    redrive: given-up, taken-back, stayed, moved. Others: dropped, duplicate, sought.
+    redrive: given-up, taken-back, stayed, moved, redriven. Others: dropped, duplicate, sought.
     """
     consumer: str = ""
     """The consumer that held the message."""

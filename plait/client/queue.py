@@ -124,18 +124,26 @@ class Queue(Destination, Browsable, Receivable):
         return await purge(self._connection, await self.describe(), leased)
 
     async def redrive(
-        self, *, to: str | None = None, from_: str | None = None, limit: int | None = None, wait: bool = True
+        self,
+        *,
+        to: str | None = None,
+        from_: str | None = None,
+        subscription: str | None = None,
+        limit: int | None = None,
+        wait: bool = True,
     ) -> RedriveStatus:
-        """Move messages from this dead-letter queue back to their source queues, or to the queue `to`.
+        """Move messages from this dead-letter queue back to their sources, or to the queue `to`.
 
-        `from_` selects messages by source queue, and `limit` caps their number. Leased messages stay, as do those
+        A shared subscription's dead letters return to that subscription alone. `from_` selects messages by source
+        queue or topic, `subscription` by source subscription, and `limit` caps their number.
+        Leased messages stay, as do those
         without a target (`RedriveStatus.stayed`). Each message is moved exactly once, even across failures. The
         redrive waits while a target is full.
 
         With `wait=False` this returns immediately; see `redrive_status` and `stop_redrive`. Raises InUse if a
         redrive is already running, or NotFound if `to` does not exist.
         """
-        result = await begin_redrive(self._connection, self.name, to, from_, limit)
+        result = await begin_redrive(self._connection, self.name, to, from_, limit, subscription)
         while wait and result.state == "running":
             await anyio.sleep(REDRIVE_POLL_S)
             result = await self.redrive_status()

@@ -65,13 +65,18 @@ def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
 
 
 async def begin_redrive(
-    connection: Connection, queue: str, to: str | None, from_: str | None, limit: int | None
+    connection: Connection,
+    queue: str,
+    to: str | None,
+    from_: str | None,
+    limit: int | None,
+    subscription: str | None = None,
 ) -> RedriveStatus:
     """Start moving messages out of a dead-letter queue. A random token makes retries idempotent."""
     if limit is not None and limit < 1:
         raise SettingInvalid(f"limit must be at least 1, got {limit}.")
     token = f"{connection.environment.random.getrandbits(128):032x}"
-    arguments = queue, token, to or "", from_ or "", limit or 0
+    arguments = queue, token, to or "", from_ or "", limit or 0, subscription or ""
     return _combine_statuses((await connection.request(lambda: Redrive(0, *arguments), Listed)).items)
 
 

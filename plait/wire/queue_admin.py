@@ -50,6 +50,7 @@ class Redrive(Request):
     """Move dead letters back to their source queues. The response lists each partition's progress."""
 
     KIND = REDRIVE
+    OMIT_LAST_IF = ""
     name: str
     token: str
     """An idempotency token chosen by the client, so that a retry does not start another redrive."""
@@ -59,6 +60,8 @@ class Redrive(Request):
     """Unless empty, move only the messages last dead-lettered by this queue."""
     limit: int
     """Maximum messages to move, or 0 for all."""
+    subscription: str = ""
+    """Unless empty, move only the messages last dead-lettered by a shared subscription with this name."""
 
 
 @dataclass(slots=True)
@@ -74,6 +77,6 @@ _RANGES = ranges("first last", CLAIM_RANGES_MAX)
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("CLAIM", Claim, TAG, U31, _RANGES, U63, integer(1, I31_MAX), boolean),
     request("PURGE", Purge, NAME, POSITIONS, boolean, U63),
-    request("REDRIVE", Redrive, NAME, NAME, NAME, NAME, U63),
+    request("REDRIVE", Redrive, NAME, NAME, NAME, NAME, U63, NAME),
     request("REDRIVES", Redrives, NAME, boolean),
 )

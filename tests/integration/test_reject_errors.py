@@ -37,6 +37,16 @@ async def test_each_dead_letter_carries_its_own_error(plait_broker, kind):
         assert await errors(dead, 4) == {b"a": "first", b"b": "", b"c": "café \\udcff", b"d": "café \\udcff"}
 
 
+async def test_received_message_is_rejected_with_an_error(plait_broker):
+    async with plait_broker.connect() as client:
+        dead = await client.queue("dead")
+        orders = await client.queue("orders", dead_letter="dead")
+        await orders.publish(b"a")
+        (message,) = await orders.receive(max_messages=1, wait_s=20)
+        await message.reject(error="KeyError")
+        assert await errors(dead, 1) == {b"a": "KeyError"}
+
+
 async def test_long_error_is_cut_and_the_largest_message_still_moves(plait_broker):
     async with plait_broker.connect() as client:
         dead = await client.queue("dead", max_record_bytes=1_024)

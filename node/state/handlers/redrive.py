@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from node.delivery import redrive_locks
+from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.state.handlers.interface import State
-from node.state.redrive import RedriveSpec
+from node.state.redrive import NO_SUBSCRIPTION, ORIGINAL_REMOVED, RedriveSpec
 from node.structures.ranges import Range
-from plait.wire.errors import InUse, PlaitError
+from plait.wire.errors import InUse, Overloaded, PlaitError, Unavailable
 
 
 def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: list[Any]) -> int | PlaitError:
@@ -60,6 +61,58 @@ def redriven(
     if state.redrive.number == number and state.redrive.confirm(target, first, last):
         state.shared[subscription].finish_dead_letters(first, last)
         state.redrive.clear_if_finished()
+
+
+def redeliver(
+    state: State, _: int, log_time_ms: int, subscription_id: int, group: int, step: list[int], offsets: list[int]
+) -> list[list[Any]] | PlaitError:
+    """Make a topic's subscription deliver the originals of dead letters again, and return the refusals.
+
+    `step` increases with each request from the dead-letter queue `group`. A retry gets the first result and
+    changes nothing, since consumers may have acknowledged the records in the meantime.
+    """
+    found = next(
+        (each for each in state.topic_subscriptions.values() if each.subscription_id == subscription_id), None
+    )
+    if found is None:
+        return [[index, NO_SUBSCRIPTION] for index in range(len(offsets))]
+    last_step, refusals = found.redriven.get(group, ([], []))
+    if step <= last_step:
+        return refusals if step == last_step else Unavailable("a later step of the redrive has been applied")
+    window = found.shared.window
+    if any((record := window.states.get(offset)) and record.kind == DEAD_LETTER_PENDING for offset in offsets):
+        return Unavailable("the subscription has not finished dead-lettering these messages")
+    if window.free_range_capacity < len(offsets):
+        return Overloaded("the subscription has too many unacknowledged messages: consume some", reason="ranges")
+    refusals = []
+    for index, offset in enumerate(offsets):
+        if offset < state.start_offset or state.compaction.count_overlapping(offset, offset):
+            refusals.append([index, ORIGINAL_REMOVED])
+        else:
+            redrive_locks.reopen(found.shared, offset)
+    found.redriven[group] = step, refusals
+    return refusals
+
+
+def redelivered(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription: str,
+    number: int,
+    target: str,
+    first: int,
+    last: int,
+    refusals: list[tuple[int, str]],
+) -> None:
+    """Remove the records that a topic's subscription took back from this queue, and unlock those it refused."""
+    redrive, shared = state.redrive, state.shared[subscription]
+    if redrive.number == number and redrive.confirm(target, first, last):
+        for index, reason in refusals:
+            redrive.count_refused(reason)
+            redrive_locks.unlock_from_redrive(shared, first + index, first + index)
+        shared.finish_dead_letters(first, last)
+        redrive.clear_if_finished()
 
 
 def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str) -> bool:

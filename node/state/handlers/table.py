@@ -51,6 +51,8 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.REDRIVE_STOP: redrive.redrive_stop,
     Command.REDRIVE_BACK: redrive.redrive_back,
     Command.REDRIVE_PASSED: redrive.redrive_passed,
+    Command.REDELIVER: redrive.redeliver,
+    Command.REDELIVERED: redrive.redelivered,
     Command.TRIM: retention.trim,
     Command.TRIM_DEAD_LETTERS: retention.trim_dead_letters,
     Command.COMPACT: retention.compact,

@@ -113,13 +113,14 @@ def redrive(
     *,
     to: str | None = None,
     from_: Annotated[str | None, Parameter(name="--from")] = None,
+    subscription: str | None = None,
     max_: Annotated[int | None, Parameter(name=["--max", "-n"])] = None,
     no_wait: Flag = False,
     status: Flag = False,
     stop: Flag = False,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Move dead letters back to their source queues.
+    """Move dead letters back to their source queues and shared subscriptions.
 
     The redrive runs in the broker and continues after Ctrl-C.
 
@@ -130,7 +131,9 @@ def redrive(
     to
         Move the messages to this queue or topic instead of their source queues.
     from_
-        Only messages dead-lettered from this queue.
+        Only messages dead-lettered from this queue or topic.
+    subscription
+        Only messages dead-lettered by a shared subscription with this name.
     max_
         Maximum number of messages.
     no_wait
@@ -140,7 +143,7 @@ def redrive(
     stop
         Stop the running redrive. Unsent messages return to the dead-letter queue.
     """
-    if (status or stop) and ((status and stop) or no_wait or (to, from_, max_) != (None, None, None)):
+    if (status or stop) and ((status and stop) or no_wait or {to, from_, subscription, max_} != {None}):
         return usage_error("--status and --stop cannot be combined with each other or with other redrive flags")
 
     async def work(client: Client) -> None:
@@ -150,7 +153,7 @@ def redrive(
         elif status:
             result = await queue.redrive_status()
         else:
-            result = await queue.redrive(to=to, from_=from_, limit=max_, wait=False)
+            result = await queue.redrive(to=to, from_=from_, subscription=subscription, limit=max_, wait=False)
             if not no_wait:
                 result = await _wait_for_redrive(queue, result)
         if options.json:
