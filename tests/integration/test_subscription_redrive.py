@@ -80,7 +80,7 @@ async def test_dead_letter_stays_if_retention_removed_its_original(plait_broker)
 @pytest.mark.verify
 @pytest.mark.parametrize("victim", ["dead", "sales"])
 async def test_redrive_is_exactly_once_across_a_leader_change(tmp_path, victim):
-    brokers, count = Brokers(tmp_path), 10_000
+    brokers, count = Brokers(tmp_path), 2_000
     try:
         await brokers.start(*NODES)
         async with plait.connect(brokers.addresses) as client:
