@@ -198,8 +198,10 @@ async def test_subscription_keeps_dead_letters(client, exists):
         message = await dead_letter(client, "orders.payment.dead")
         assert (message.key, message.dead_letter_error) == (b"k", "OSError: bank is down")
         assert message.deaths[0][:3] == ("rejected", "orders", 0)
-        await until(lambda: len(calls) == 3)
-    assert sorted(calls) == ["audit", "payment", "payment"]
+        moved = (await (await client.queue("orders.payment.dead")).redrive()).moved
+        assert moved == (0 if exists else 1)  # the broker redrives only the dead letters that it moved itself
+        await until(lambda: len(calls) == 3 + moved)
+    assert sorted(calls) == ["audit"] + ["payment"] * (2 + moved)
     assert [each["backlog_records"] for each in await orders.subscriptions()] == [0, 0]
     assert {each.name for each in await client.list()} == {"orders", "orders.payment.dead", "orders.audit.dead"}
 
