@@ -132,7 +132,7 @@ class Node:
         self._settings = settings
         self._logger = structlog.get_logger("plait.node")
         self.pressure = NodePressure()
-        self.host = Host(environment.clock, self._actor_failed)
+        self.host = Host(environment.clock, self._actor_failed, environment.turn)
         self._key: ClusterKey | None = None
         self._peer = settings.peer or (settings.initial or {}).get(settings.node_id)
         self.removed = trio.Event()

@@ -238,7 +238,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     _remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
-            environment = real_environment(settings.data, nursery)
+            environment = real_environment(settings.data, nursery, dedicated=True)
             metrics = MetricsCollector(environment, health)
             http = await _open_http(environment, settings, plan, metrics)
             node = await _open_node(environment, node_settings(settings, plan), health, signals)

@@ -14,7 +14,7 @@ from gateways.http.limits import HttpLimits
 from gateways.http.requests import HttpError, Request, RequestReader
 from gateways.http.responses import Response, encode, json_response
 from gateways.http.routes import HttpRoutes
-from replication.runtime.environment import Environment
+from replication.runtime.environment import Environment, Stream
 
 READ_BYTES = 4 * 1024
 LINGER_S = 1.0
@@ -40,7 +40,7 @@ class HttpGateway:
         self._network = env.network
         self._routes = routes
         self._address = (host, port)
-        self._listeners: list[trio.abc.Listener[trio.abc.Stream]] = []
+        self._listeners: list[trio.abc.Listener[Stream]] = []
         self._connections: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
         self._last_number = 0
         self._accept_failing = False
@@ -66,7 +66,7 @@ class HttpGateway:
                 for listener in self._listeners:
                     await listener.aclose()
 
-    async def _accept(self, listener: trio.abc.Listener[trio.abc.Stream], nursery: trio.Nursery) -> None:
+    async def _accept(self, listener: trio.abc.Listener[Stream], nursery: trio.Nursery) -> None:
         while True:
             try:
                 stream = await listener.accept()

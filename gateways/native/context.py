@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
+from gateways.common.write_buffer import WriteBuffer
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.namespace import Namespace
-from gateways.native.write_buffer import WriteBuffer
 from node.broker import Broker
 from plait.wire import Buffer
 from replication.runtime.actor import Promise

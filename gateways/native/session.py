@@ -2,14 +2,16 @@
 
 A failed request gets an ERROR with its correlation id, and the connection continues. Bad framing, a missing
 correlation id or a failed handshake gets an ERROR with correlation 0, and the connection closes. The driver
-(connection.py) does the I/O and obeys `reading_paused` and `throttle_ms`.
+(gateways/common/connection.py) does the I/O and obeys `reading_paused` and `throttle_ms`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
+from gateways.common.session import Driver
+from gateways.common.write_buffer import WriteBuffer
 from gateways.native.consume import SessionConsumers
 from gateways.native.counters import Counters
 from gateways.native.fetch import FetchBudget
@@ -17,7 +19,6 @@ from gateways.native.limits import FRAME_BYTES_MARGIN, GatewayLimits
 from gateways.native.namespace import Namespace
 from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
-from gateways.native.write_buffer import WriteBuffer
 from node.broker import LEASE_MS_MAX, Broker, GroupSummary, TopicInfo, TransactionInfo
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
@@ -27,22 +28,6 @@ from replication.runtime.actor import Promise
 T = TypeVar("T")
 Named = TypeVar("Named", bound=TopicInfo | GroupSummary | TransactionInfo)
 Handler = Callable[["Session", Any, memoryview], None]
-
-
-class Driver(Protocol):
-    """Callbacks from a session to its socket I/O. They may run in another task, so must not block or do I/O."""
-
-    def output_ready(self) -> None:
-        """Signal that the write buffer is no longer empty."""
-
-    def reading_resumed(self) -> None:
-        """Signal that `reading_paused` became false."""
-
-    def session_closing(self) -> None:
-        """Flush the write buffer, then close the connection."""
-
-    def on_internal_error(self, error: Exception) -> None:
-        """Log an unexpected exception."""
 
 
 class Session:
@@ -159,6 +144,9 @@ class Session:
             self.end(error)
         except Exception as error:  # a bug must close only this connection
             self.fail(error)
+
+    def send_heartbeat(self) -> None:
+        self.write_buffer.append(messages.ok(0))
 
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""

@@ -1,7 +1,7 @@
-"""I/O for a peer connection: the handshake, then one reader task and one writer task.
+"""I/O for a peer connection: the handshake, then frames in both directions.
 
-The owning link makes all decisions. The writer pulls a frame whenever it can send, which batches the messages
-queued in one event loop iteration or during the previous send.
+The owning link makes all decisions. Frames are pulled from it at the end of a turn, which batches the messages
+queued in that turn. The writer task takes over while the socket is full.
 """
 
 from __future__ import annotations
@@ -16,15 +16,12 @@ from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader
 from replication.peers.auth import Authenticator
 from replication.peers.protocol import HandshakeReader, Refusal, RemoteRefusal, encode_handshake
-from replication.runtime.environment import Buffer, Clock
+from replication.runtime.environment import Buffer, Environment, Stream
+from replication.runtime.turn import Stage
 
 _logger = structlog.get_logger("plait.peers")
 
 T = TypeVar("T")
-READ_BYTES_MIN = 16 * 1024
-"""Socket read size under light traffic."""
-READ_BYTES_MAX = 256 * 1024
-"""Socket read size under heavy traffic."""
 SEND_BYTES = 256 * 1024
 """Maximum bytes per socket write. The peer must accept each write within `stall_ms`."""
 HANDSHAKE_READ_BYTES = 4_096
@@ -48,40 +45,47 @@ class Connection:
     def __init__(
         self,
         kind: str,
-        stream: trio.abc.Stream,
+        stream: Stream,
         reader: FrameReader,
-        clock: Clock,
+        environment: Environment,
         stall_ms: int,
         first: bytes = b"",
     ) -> None:
         """`reader` may hold bytes received after the handshake. `first` is sent before any frame."""
         self.kind = kind
-        self.received_ns = clock.monotonic_ns()
+        self.received_ns = environment.clock.monotonic_ns()
         """When data was last received."""
         self.bytes_received = 0
         self.bytes_sent = 0
         self._stream = stream
         self._reader = reader
-        self._clock = clock
+        self._clock = environment.clock
+        self._turn = environment.turn
+        self._handler: FrameHandler | None = None
         self._stall_s = stall_ms / 1_000
-        self._first = first
         self._scope = trio.CancelScope()
-        self._wake: trio.Event | None = None
+        self._wake = trio.Event()
+        self._writer_idle = False
+        self._unsent: Buffer | None = first or None  # what the writer task must send before it takes another frame
 
     def notify(self) -> None:
-        """Wake the writer to check for frames to send."""
-        if self._wake is not None:
-            self._wake.set()
+        """Send the handler's frames at the end of this turn, or else wake the writer task."""
+        if self._writer_idle:
+            self._writer_idle = False
+            if not self._turn.defer(Stage.PEERS, self._send_now):
+                self._wake.set()
 
     def close(self) -> None:
+        self._writer_idle = False
         self._scope.cancel()
 
     async def run(self, handler: FrameHandler) -> None:
         """Read and write until the connection closes, stalls or sees a protocol error."""
+        self._handler = handler
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._write, handler)
+                    nursery.start_soon(self._write)
                     await self._read(handler)
                     nursery.cancel_scope.cancel()
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -91,37 +95,56 @@ class Connection:
         except* Exception as errors:  # a bug on one connection must not crash the node
             _logger.error("peer connection failed", kind=self.kind, exc_info=errors)
         finally:
+            self._handler = None
             await trio.aclose_forcefully(self._stream)
 
     async def _read(self, handler: FrameHandler) -> None:
-        size_bytes = READ_BYTES_MIN
-        for head, payload in self._reader.frames():  # frames that arrived with the handshake
-            handler.on_frame(self, head, payload)
-        while data := await self._stream.receive_some(size_bytes):
-            size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)
-            self.received_ns = began_ns = self._clock.monotonic_ns()
+        def on_data(data: bytes) -> bool:
+            self.received_ns = self._clock.monotonic_ns()
             self.bytes_received += len(data)
             self._reader.feed(data)
-            for head, payload in self._reader.frames():
-                handler.on_frame(self, head, payload)
-                if self._clock.monotonic_ns() - began_ns > HOLD_NS:
-                    await trio.lowlevel.checkpoint()
-                    began_ns = self._clock.monotonic_ns()
+            return self._handle_frames(handler, self.received_ns)
 
-    async def _write(self, handler: FrameHandler) -> None:
-        if self._first:
-            await self._send(memoryview(self._first))
         while True:
-            frame = handler.next_frame(self)
-            if frame is None:
-                self._wake = trio.Event()
-                await self._wake.wait()
-                self._wake = None
-                continue
-            view = memoryview(frame)
-            for start in range(0, len(view), SEND_BYTES):
-                await self._send(view[start : start + SEND_BYTES])
-            self.bytes_sent += len(view)
+            while not self._handle_frames(handler, self._clock.monotonic_ns()):
+                await trio.lowlevel.checkpoint()
+            if not await self._stream.receive_each(on_data):
+                return
+
+    def _handle_frames(self, handler: FrameHandler, began_ns: int) -> bool:
+        """Handle buffered frames. Return False if some are left for a later turn."""
+        for head, payload in self._reader.frames():
+            handler.on_frame(self, head, payload)
+            if self._reader.pending_bytes and self._clock.monotonic_ns() - began_ns > HOLD_NS:
+                return False
+        return True
+
+    def _send_now(self) -> None:
+        """Send frames while the socket takes them at once, up to SEND_BYTES. Leave the rest to the writer task."""
+        budget = SEND_BYTES
+        try:
+            while self._handler is not None and (frame := self._handler.next_frame(self)) is not None:
+                budget -= len(frame)
+                self.bytes_sent += len(frame)
+                if budget < 0 or not self._stream.send_nowait(frame):
+                    self._unsent = frame if budget < 0 else b""
+                    self._wake.set()
+                    return
+        except Exception as error:  # a bug on one connection must not crash the node
+            _logger.error("peer connection failed", kind=self.kind, exc_info=error)
+            self.close()
+        else:
+            self._writer_idle = True
+
+    async def _write(self) -> None:
+        while True:
+            if self._unsent is not None:
+                view, self._unsent = memoryview(self._unsent), None
+                for start in range(0, len(view) or 1, SEND_BYTES):
+                    await self._send(view[start : start + SEND_BYTES])
+            self._wake = trio.Event()
+            self._send_now()
+            await self._wake.wait()
 
     async def _send(self, data: memoryview) -> None:
         with trio.move_on_after(self._stall_s) as limit:
@@ -132,7 +155,7 @@ class Connection:
             await trio.lowlevel.checkpoint()
 
 
-async def read_handshake(stream: trio.abc.Stream, reader: HandshakeReader) -> list[Any]:
+async def read_handshake(stream: Stream, reader: HandshakeReader) -> list[Any]:
     """Read the next handshake message. Raises Refusal, or trio.BrokenResourceError on disconnect."""
     while (head := reader.next_message()) is None:
         data = await stream.receive_some(HANDSHAKE_READ_BYTES)
@@ -142,13 +165,13 @@ async def read_handshake(stream: trio.abc.Stream, reader: HandshakeReader) -> li
     return head
 
 
-async def send_handshake(stream: trio.abc.Stream, auth: Authenticator, message: list[Any]) -> None:
+async def send_handshake(stream: Stream, auth: Authenticator, message: list[Any]) -> None:
     """Sign and send a handshake message. Raises trio.BrokenResourceError."""
     await stream.send_all(encode_handshake(auth.sign(message)))
 
 
 async def receive_handshake(
-    stream: trio.abc.Stream, reader: HandshakeReader, auth: Authenticator, read: Callable[[list[Any]], T]
+    stream: Stream, reader: HandshakeReader, auth: Authenticator, read: Callable[[list[Any]], T]
 ) -> T:
     """Receive a handshake message, parse it with `read` and authenticate it.
 
@@ -164,12 +187,11 @@ async def receive_handshake(
     return parsed
 
 
-async def send_refusal(stream: trio.abc.Stream, refusal: Refusal, auth: Authenticator) -> None:
+async def send_refusal(stream: Stream, refusal: Refusal, auth: Authenticator) -> None:
     """Send a refusal and drain the stream until the peer closes it, so that the refusal is not lost."""
     try:
         await send_handshake(stream, auth, refusal.to_header())
-        if isinstance(stream, trio.abc.HalfCloseableStream):
-            await stream.send_eof()
+        await stream.send_eof()
         while await stream.receive_some(HANDSHAKE_READ_BYTES):
             pass
     except (trio.BrokenResourceError, trio.ClosedResourceError):

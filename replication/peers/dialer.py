@@ -31,7 +31,7 @@ from replication.peers.protocol import (
     read_welcome,
 )
 from replication.peers.settings import PeerSettings
-from replication.runtime.environment import Environment
+from replication.runtime.environment import Environment, Stream
 
 _logger = structlog.get_logger("plait.peers")
 
@@ -178,7 +178,7 @@ class Dialer:
                 await trio.aclose_forcefully(stream)
         return connection
 
-    async def _connect(self) -> trio.abc.Stream | None:
+    async def _connect(self) -> Stream | None:
         assert self._address is not None, "the address must be set before dialing"
         try:
             with trio.fail_after(self._settings.connect_ms / 1_000):
@@ -191,7 +191,7 @@ class Dialer:
             self._failures += 1
         return None
 
-    async def _handshake(self, stream: trio.abc.Stream) -> Connection | None:
+    async def _handshake(self, stream: Stream) -> Connection | None:
         """Run the handshake and return the active connection, or None if refused or the peer connected first."""
         if not self._needed():  # the peer connected first
             return None
@@ -217,6 +217,6 @@ class Dialer:
                 await send_refusal(stream, refusal, auth)
             return None
 
-    def _connection(self, stream: trio.abc.Stream, reader: HandshakeReader, confirm: bytes) -> Connection:
-        clock, stall_ms = self._owner.environment.clock, self._settings.stall_ms
-        return Connection(self._kind, stream, reader.reader, clock, stall_ms, confirm)
+    def _connection(self, stream: Stream, reader: HandshakeReader, confirm: bytes) -> Connection:
+        environment, stall_ms = self._owner.environment, self._settings.stall_ms
+        return Connection(self._kind, stream, reader.reader, environment, stall_ms, confirm)

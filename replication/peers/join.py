@@ -15,8 +15,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-import trio
-
 from replication.peers.auth import Authenticator
 from replication.peers.connection import receive_handshake, send_handshake
 from replication.peers.protocol import (
@@ -31,6 +29,7 @@ from replication.peers.protocol import (
     in_range,
     version_refusal,
 )
+from replication.runtime.environment import Stream
 
 MAGIC = "plait join"
 """Magic string that identifies a JOIN."""
@@ -158,7 +157,7 @@ def _addresses(nodes: list[Any]) -> dict[int, str] | None:
     return found if len(nodes) <= NODES_MAX else None
 
 
-async def request_join(stream: trio.abc.Stream, join: Join, auth: Authenticator) -> Joined:
+async def request_join(stream: Stream, join: Join, auth: Authenticator) -> Joined:
     """Run the join handshake on a new, single-use connection. Raises Refusal or a stream error."""
     reader = HandshakeReader()
     await send_handshake(stream, auth, join.to_header())

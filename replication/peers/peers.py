@@ -37,7 +37,7 @@ from replication.peers.protocol import (
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Message
 from replication.runtime.actor import Host, MailboxFull, Promise, rejected
-from replication.runtime.environment import Buffer, Environment
+from replication.runtime.environment import Buffer, Environment, Stream
 
 _logger = structlog.get_logger("plait.peers")
 
@@ -96,7 +96,7 @@ class Peers:
         self._campaigns = CampaignScheduler(
             host, CampaignLimiter(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS)
         )
-        self._listeners: list[trio.abc.Listener[trio.abc.Stream]] = []
+        self._listeners: list[trio.abc.Listener[Stream]] = []
         self._accepting = trio.CancelScope()
         self._handshakes: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
         self._accepted = 0
@@ -313,7 +313,7 @@ class Peers:
 
     # incoming connections
 
-    async def _accept(self, listener: trio.abc.Listener[trio.abc.Stream]) -> None:
+    async def _accept(self, listener: trio.abc.Listener[Stream]) -> None:
         clock = self.environment.clock
         with self._accepting:
             while True:
@@ -337,7 +337,7 @@ class Peers:
         _, scope = self._handshakes.popitem(last=False)
         scope.cancel()
 
-    async def _serve_connection(self, stream: trio.abc.Stream, number: int, scope: trio.CancelScope) -> None:
+    async def _serve_connection(self, stream: Stream, number: int, scope: trio.CancelScope) -> None:
         accepted: tuple[PeerLink, Connection] | None = None
         try:
             with scope, trio.move_on_after(self.settings.handshake_ms / 1_000) as limit:
@@ -353,7 +353,7 @@ class Peers:
             link, connection = accepted
             await link.run(connection)
 
-    async def _handshake(self, stream: trio.abc.Stream) -> tuple[PeerLink, Connection] | None:
+    async def _handshake(self, stream: Stream) -> tuple[PeerLink, Connection] | None:
         reader, auth = HandshakeReader(), self.authenticator(ACCEPTOR)
         try:
             # Authenticate before revealing or storing anything.
@@ -372,9 +372,7 @@ class Peers:
                 await send_refusal(stream, refusal, auth)
             return None
 
-    async def _handle_join(
-        self, stream: trio.abc.Stream, join: Join, reader: HandshakeReader, auth: Authenticator
-    ) -> None:
+    async def _handle_join(self, stream: Stream, join: Join, reader: HandshakeReader, auth: Authenticator) -> None:
         """Handle a JOIN. It could be a replay, so act only after the sender has answered a challenge."""
         await send_handshake(stream, auth, challenge_header())
         await receive_handshake(stream, reader, auth, read_confirm)
@@ -407,7 +405,7 @@ class Peers:
         return node > max(self.identity.node_id, *configured, *self._removed, 0)
 
     async def _welcome(
-        self, stream: trio.abc.Stream, hello: Hello, version: int, reader: HandshakeReader, auth: Authenticator
+        self, stream: Stream, hello: Hello, version: int, reader: HandshakeReader, auth: Authenticator
     ) -> None:
         key = (hello.identity.node_id, hello.kind)
         self._awaiting_confirm[key] = self._awaiting_confirm.get(key, 0) + 1
@@ -422,14 +420,12 @@ class Peers:
             if link is not None:
                 link.dialers[hello.kind].wake()
 
-    def _adopt(
-        self, stream: trio.abc.Stream, hello: Hello, reader: HandshakeReader
-    ) -> tuple[PeerLink, Connection]:
+    def _adopt(self, stream: Stream, hello: Hello, reader: HandshakeReader) -> tuple[PeerLink, Connection]:
         identity = hello.identity
         if identity.node_id in self._removed:
             raise Refusal(NODE_REMOVED, f"node {identity.node_id} was removed from this cluster")
         link = self._links.get(identity.node_id) or self._link_unknown_node(identity.node_id)
-        connection = Connection(hello.kind, stream, reader.reader, self.environment.clock, self.settings.stall_ms)
+        connection = Connection(hello.kind, stream, reader.reader, self.environment, self.settings.stall_ms)
         link.adopt(connection, identity, hello.process)
         return link, connection
 

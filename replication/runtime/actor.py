@@ -17,6 +17,7 @@ import trio
 
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import TIMER_S_MAX, Clock, Tasks
+from replication.runtime.turn import Stage, Turn
 
 T = TypeVar("T")
 
@@ -25,6 +26,8 @@ _logger = structlog.get_logger("plait.actors")
 MAILBOX_MESSAGES_MAX = 100_000
 ACTORS_PER_YIELD = 256
 """Number of actors the host runs before it yields to the event loop."""
+HOLD_NS = 1_000_000
+"""Time after which actors that became ready meanwhile wait for the next turn of the event loop."""
 CANCELLED_ALARMS_MAX = 1_024
 """The alarm heap is rebuilt when cancelled alarms outnumber active ones by more than this."""
 
@@ -209,10 +212,15 @@ _Alarm = list[Any]
 
 
 class Host:
-    """Runs all actors of a node, and their alarms, in one task."""
+    """Runs all actors of a node: at the end of the turn that made them ready, or else in its own task."""
 
-    def __init__(self, clock: Clock, on_failure: Callable[[Actor, Exception], None]) -> None:
+    def __init__(
+        self, clock: Clock, on_failure: Callable[[Actor, Exception], None], turn: Turn | None = None
+    ) -> None:
         self.clock = clock
+        self._turn = turn or Turn()
+        self._idle = False  # whether the task is waiting and no run of the ready actors is arranged
+        self._wake_ns: int | None = None  # when the waiting task wakes by itself
         self._on_failure = on_failure
         self._ready: deque[Actor] = deque()
         self._alarms: list[_Alarm] = []  # heap; a cancelled alarm has None as its actor
@@ -230,7 +238,10 @@ class Host:
 
     def schedule(self, actor: Actor) -> None:
         self._ready.append(actor)
-        self._wake.set()
+        if self._idle:
+            self._idle = False
+            if not self._turn.defer(Stage.ACTORS, self._run_ready):
+                self._wake.set()
 
     def alarm(self, deadline_ns: int, actor: Actor, message: Any) -> None:
         """Post `message` to the actor at a monotonic deadline, replacing the actor's previous alarm."""
@@ -240,7 +251,7 @@ class Host:
         self._alarm_of[actor] = alarm
         actor.alarm_ns = deadline_ns
         heapq.heappush(self._alarms, alarm)
-        if self._alarms[0] is alarm:
+        if self._wake_ns is None or deadline_ns < self._wake_ns:
             self._wake.set()
 
     def cancel_alarm(self, actor: Actor) -> None:
@@ -253,22 +264,40 @@ class Host:
                 heapq.heapify(self._alarms)
 
     async def run(self) -> None:
-        """Run actors until cancelled."""
-        while True:
-            self._fire_alarms()
-            for _ in range(min(len(self._ready), ACTORS_PER_YIELD)):
-                self._drain(self._ready.popleft())
-            if self._ready:
-                await trio.lowlevel.checkpoint()
-            else:
+        """Run actors and alarms until cancelled."""
+        try:
+            while True:
+                self._wake = trio.Event()
+                self._idle = False
+                with self._turn:
+                    self._fire_alarms()
+                    self._run_ready()
                 await self._wait_for_work()
+        finally:
+            self._idle = False
+
+    def _run_ready(self) -> None:
+        """Run the ready actors, then those that they make ready. Leave the rest to the task if that takes long."""
+        ready = self._ready
+        until_ns = self.clock.monotonic_ns() + HOLD_NS
+        budget = ACTORS_PER_YIELD
+        while ready:
+            count = min(len(ready), budget)
+            budget -= count
+            for _ in range(count):
+                self._drain(ready.popleft())
+            if ready and (not budget or self.clock.monotonic_ns() > until_ns):
+                self._wake.set()
+                return
+        self._idle = True
 
     async def _wait_for_work(self) -> None:
-        self._wake = trio.Event()
-        if not self._alarms:
+        if self._wake.is_set() or not self._alarms:
+            self._wake_ns = None
             await self._wake.wait()
             return
-        remaining_ns = self._alarms[0][0] - self.clock.monotonic_ns()
+        self._wake_ns = self._alarms[0][0]
+        remaining_ns = self._wake_ns - self.clock.monotonic_ns()
         with trio.move_on_after(min(TIMER_S_MAX, max(remaining_ns, 0) / 1e9)):
             await self._wake.wait()
 
@@ -306,6 +335,9 @@ class ActorTasks:
 
     async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         return await self._tasks.offload(thread_queue, work)
+
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+        self._tasks.submit(work, done)
 
     async def _run(self, run: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
         try:

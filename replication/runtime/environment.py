@@ -7,12 +7,15 @@ runs deterministically in one event loop.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Protocol, TypeVar
 
 import trio.abc
+
+from replication.runtime.turn import Turn
 
 Buffer = bytes | bytearray | memoryview
 T = TypeVar("T")
@@ -84,16 +87,35 @@ class Disk(Protocol):
         """Release a lock taken through this Disk."""
 
 
+class Stream(trio.abc.HalfCloseableStream):
+    """A trio stream that can also be read and written within a turn, without task switches."""
+
+    @abstractmethod
+    async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
+        """Call `on_data` in a turn for each chunk of input, until it returns False. Return False at end of stream.
+
+        Raises trio.BrokenResourceError, and whatever `on_data` raises.
+        """
+
+    @abstractmethod
+    def send_nowait(self, data: Buffer) -> bool:
+        """Send without blocking, while no `send_all` is running. Never raises.
+
+        If this returns False, the stream has kept some of the data, and the next call must be `send_all`, which
+        sends that first or raises the connection's error.
+        """
+
+
 class Network(Protocol):
     """Opens TCP listeners and connections."""
 
-    async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
+    async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[Stream]]:
         """Listen on an address. Port 0 picks a free port."""
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host: str, port: int) -> Stream:
         """Connect with TCP_NODELAY set. Raises OSError."""
 
-    def address_of(self, listener: trio.abc.Listener[trio.abc.Stream]) -> tuple[str, int]:
+    def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:
         """Return the (host, port) that a listener is bound to."""
 
 
@@ -108,6 +130,9 @@ class Tasks(Protocol):
 
         A cancelled caller still waits for running work to finish.
         """
+
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+        """Start blocking `work`, and call `done` with its exception or None in a turn. Cheaper than `offload`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,4 +157,5 @@ class Environment:
     disk: Disk
     network: Network
     tasks: Tasks
+    turn: Turn
     memory: Callable[[], Memory] = unknown_memory

@@ -15,7 +15,8 @@ from typing import Any, TypeVar, cast
 import trio
 
 from replication.runtime import portable
-from replication.runtime.environment import TIMER_S_MAX, Buffer, Environment, Memory
+from replication.runtime.environment import TIMER_S_MAX, Buffer, Environment, Memory, Stream
+from replication.runtime.poller import PolledListener, PolledStream, Poller
 
 T = TypeVar("T")
 LISTEN_BACKLOG_CONNECTIONS = 1024
@@ -158,30 +159,34 @@ class RealDisk:
 
 
 class RealNetwork:
-    async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
+    def __init__(self, poller: Poller) -> None:
+        self._poller = poller
+
+    async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[Stream]]:
         listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
         keepalive = portable.keepalive_options(KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX)
         for listener in listeners:  # accepted sockets inherit these options
             listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in keepalive:
                 listener.socket.setsockopt(socket.IPPROTO_TCP, option, value)
-        return cast("Sequence[trio.abc.Listener[trio.abc.Stream]]", listeners)
+        return [PolledListener(listener, self._poller) for listener in listeners]
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host: str, port: int) -> Stream:
         stream = await trio.open_tcp_stream(host, port)
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return stream
+        return PolledStream(stream, self._poller)
 
-    def address_of(self, listener: trio.abc.Listener[trio.abc.Stream]) -> tuple[str, int]:
-        address = cast("trio.SocketListener", listener).socket.getsockname()
+    def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:
+        address = cast(PolledListener, listener).socket.getsockname()
         return str(address[0]), int(address[1])
 
 
 class RealTasks:
     """Runs tasks in one nursery, and blocking work on at most one thread per queue."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
+    def __init__(self, nursery: trio.Nursery, poller: Poller) -> None:
         self._nursery = nursery
+        self._poller = poller
         self._limiters: dict[str, trio.CapacityLimiter] = {}
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
@@ -191,7 +196,14 @@ class RealTasks:
         limiter = self._limiters.get(thread_queue)
         if limiter is None:
             limiter = self._limiters[thread_queue] = trio.CapacityLimiter(1)
-        return await trio.to_thread.run_sync(work, limiter=limiter)
+        self._poller.trio_waits += 1
+        try:
+            return await trio.to_thread.run_sync(work, limiter=limiter)
+        finally:
+            self._poller.trio_waits -= 1
+
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+        self._poller.submit(work, done)
 
 
 def real_memory() -> Memory:
@@ -234,13 +246,18 @@ def _read_text(path: str) -> str:
         return ""
 
 
-def real_environment(data_folder: str, nursery: trio.Nursery) -> Environment:
-    """Build the production environment. Raises OSError if `data_folder` cannot be created."""
+def real_environment(data_folder: str, nursery: trio.Nursery, *, dedicated: bool = False) -> Environment:
+    """Build the production environment. Raises OSError if `data_folder` cannot be created.
+
+    `dedicated` says that the event loop runs nothing but this node.
+    """
+    poller = Poller(nursery, dedicated)
     return Environment(
         clock=RealClock(),
         random=random.Random(secrets.randbits(256)),
         disk=RealDisk(data_folder),
-        network=RealNetwork(),
-        tasks=RealTasks(nursery),
+        network=RealNetwork(poller),
+        tasks=RealTasks(nursery, poller),
+        turn=poller.turn,
         memory=real_memory,
     )

@@ -8,6 +8,7 @@ retried: all pending appends fail and `run` raises StorageFailed.
 from __future__ import annotations
 
 import errno
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ import structlog
 import trio
 
 from replication.runtime.environment import Buffer, Environment, File
+from replication.runtime.turn import Stage
 from replication.storage.damage import StorageFailed
 from replication.storage.settings import StorageSettings
 from replication.storage.wal_format import (
@@ -44,6 +46,11 @@ JOIN_PARTS = 64
 """A write with more small buffers than this joins them, because the kernel handles few large buffers faster."""
 JOIN_BELOW_BYTES = 2048
 """Average buffer size below which buffers are joined."""
+SMALL_BLOCK_BYTES = 32 * 1024
+"""A smaller block is followed by zeros. A sync is about twice as fast where the file was written before, because
+the file system has no metadata to update.
+"""
+_ZEROS_AHEAD = memoryview(bytes(256 * 1024))
 SMALL_FILE_BYTES = 1 << 20
 """Fallback WAL file size when the disk is nearly full."""
 SPARE_RETRY_MS = 1_000
@@ -129,6 +136,10 @@ class Wal:
         self.closed = False
         """Whether `run` has finished cleanly."""
         self._started = False
+        self._idle = False  # whether `run` is waiting, so that a turn may start a write
+        self._writing = False  # whether a write is in flight or deferred to the end of the turn
+        self._written_ns = 0
+        self._written_end = 0  # the file was written, with blocks or zeros, up to this position
         self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
         self._header = next_header
@@ -174,7 +185,8 @@ class Wal:
                 item.done(self.failed)
             return
         self._pending.append(item)
-        self._wake.set()
+        if not self._writing:
+            self._write_soon()
 
     def clip(self, log: Log, index: int) -> None:
         """Cap the last index of a log's pending appends after a truncation at `index`."""
@@ -204,7 +216,7 @@ class Wal:
         else:
             await self.run()
         file, self._file = self._file, None
-        if file is not None:
+        if file is not None and not self._writing:  # a write outlives a cancelled `run`
             await self._environment.tasks.offload("wal", file.close)
 
     async def start(self, first: FirstBlock | None, echo: Echo) -> None:
@@ -219,11 +231,10 @@ class Wal:
         self._started = True
         try:
             while await self._wait_for_work():
-                batch = None if self._rotation_due() else self._next_batch()
-                if batch is None:
+                if not self._pending and not self._rotation_due():
+                    await self._write_seal()  # appends that arrive during the seal are still written
+                elif not self._start_write():
                     self._on_full(await self._rotate())
-                else:
-                    await self._write(batch)
             self.closed = True
             self.failed = StorageFailed("the write-ahead log is closed")
         except OSError as error:
@@ -247,24 +258,38 @@ class Wal:
     # ---- the writer
 
     async def _wait_for_work(self) -> bool:
-        """Wait for an append or a file rotation. Return False once the WAL is closing and fully written."""
-        while self.failed is None and not self._pending and not self._rotation_due():
-            if self._closing:
-                if self._sealed:
-                    return False
-                await self._write_seal()  # appends that arrive during the seal are still written
-                continue
+        """Wait until a write, rotation or seal is left to this task. Return False once closed and sealed."""
+        clock, seal_after_ns = self._environment.clock, self._settings.seal_after_ms * 1_000_000
+        while True:
+            seal_in_ns = seal_after_ns
+            if not self._writing:
+                if self.failed is not None:
+                    raise self.failed
+                if self._pending or self._rotation_due():
+                    return True
+                if self._closing:
+                    return not self._sealed
+                seal_in_ns += self._written_ns - clock.monotonic_ns()
+                if seal_in_ns <= 0 and not self._sealed:
+                    return True
             self._wake = trio.Event()
-            if self._sealed:
-                await self._wake.wait()
-                continue
-            with trio.move_on_after(self._settings.seal_after_ms / 1e3):
-                await self._wake.wait()
-            if not self._wake.is_set():
-                await self._write_seal()
-        if self.failed is not None:
-            raise self.failed
-        return True
+            self._idle = True
+            try:
+                with trio.move_on_after(math.inf if self._sealed else seal_in_ns / 1e9):
+                    await self._wake.wait()
+            finally:
+                self._idle = False
+
+    def _write_soon(self) -> None:
+        """Write the pending appends at the end of this turn, or else let the task do it."""
+        self._writing = self._idle and self._environment.turn.defer(Stage.WAL, self._write_deferred)
+        if not self._writing:
+            self._wake.set()
+
+    def _write_deferred(self) -> None:
+        self._writing = False
+        if self.failed is not None or not self._start_write():
+            self._wake.set()
 
     def _rotation_due(self) -> bool:
         """Return whether a rotation was requested and a spare file is ready for it."""
@@ -293,20 +318,47 @@ class Wal:
     def _echo_bytes(self) -> int:
         return sum(8 * (len(groups) + 1) for groups in self._echo if groups is not None)
 
-    async def _write(self, batch: list[Append]) -> None:
+    def _start_write(self) -> bool:
+        """Start writing the next block. Return False if the file must be rotated first."""
+        batch = None if self._rotation_due() else self._next_batch()
+        if batch is None:
+            return False
         groups = self._assign_file(batch)
+        self._writing = True
         table = [row for item in batch for row in item.table]
-        payloads = [payload for item in batch for payload in item.payloads]
-        try:
-            if table:
-                await self._write_block(batch, table, payloads, groups)
-                self.synced_seq = self._seq
-        except OSError:
+        if table:
+            header, write = self._prepare_block(batch, table)
+            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups))
+        else:  # only barriers
+            self._finish_write(batch)
+        return True
+
+    def _on_written(
+        self, batch: list[Append], header: BlockHeader, groups: tuple[int, ...], error: Exception | None
+    ) -> None:
+        if error is not None:
             self._pending.extendleft(reversed(batch))  # `fail` must notify these appends first
-            raise
-        for item in batch:
-            if item.done is not None:
-                item.done(self.failed)  # a concurrent disk failure fails these appends too
+            self._writing = False
+            self.fail(error)
+            return
+        if self._sealed:
+            self._wake.set()  # the task starts its seal timer
+        self._record_sync(header)
+        self._advance(header, groups)
+        self.synced_seq = self._seq
+        self._finish_write(batch)
+
+    def _finish_write(self, batch: list[Append]) -> None:
+        try:
+            for item in batch:
+                if item.done is not None:
+                    item.done(self.failed)  # a concurrent disk failure fails these appends too
+        finally:
+            self._writing = False
+            if self._pending:
+                self._write_soon()
+            elif self._closing or self.failed is not None or self._rotation_due():
+                self._wake.set()
 
     def _assign_file(self, batch: list[Append]) -> tuple[int, ...]:
         """Tell each log in the batch which WAL file its entries go to, and return the logs' group ids."""
@@ -322,29 +374,32 @@ class Wal:
             return tuple(group | ECHO_DELETED if group in removed else group for group in groups)
         return tuple(groups)
 
-    async def _write_block(
-        self,
-        batch: list[Append],
-        table: list[bytes],
-        payloads: list[Buffer],
-        groups: tuple[int, ...],
-        flags: int = 0,
-    ) -> None:
-        records = sum(item.records for item in batch)
-        payload_bytes = sum(item.payload_bytes for item in batch)
+    def _prepare_block(
+        self, batch: list[Append], table: list[bytes], flags: int = 0
+    ) -> tuple[BlockHeader, Callable[[], None]]:
+        """Encode the next block. Return its header and a blocking function that writes and syncs it."""
+        records = payload_bytes = 0
+        payloads: list[Buffer] = []
+        for item in batch:
+            records += item.records
+            payload_bytes += item.payload_bytes
+            payloads += item.payloads
         echo_count, echo = encode_echo(self._echo)
         header = BlockHeader(
             flags, self._seq + 1, self._seq, self._position, records, echo_count, payload_bytes, table_crc=0
         )
         parts = encode_block(header, self._seed, table, echo, payloads)
+        end = header.end
+        if self._written_end < end < self._position + SMALL_BLOCK_BYTES:
+            self._written_end = max(end, min(end + len(_ZEROS_AHEAD), self._size_bytes))
+            parts.append(_ZEROS_AHEAD[: self._written_end - end])
         assert self._file is not None, "no WAL file is open"
-        clock = self._environment.clock
-        began_ns = self.sync_began_ns = clock.monotonic_ns()
-        await self._environment.tasks.offload("wal", partial(_write_and_sync, self._file, parts, self._position))
-        self._record_sync(clock.monotonic_ns() - began_ns, header.end - self._position)
-        self._advance(header, groups)
+        self.sync_began_ns = self._environment.clock.monotonic_ns()
+        return header, partial(_write_and_sync, self._file, parts, self._position)
 
-    def _record_sync(self, took_ns: int, size_bytes: int) -> None:
+    def _record_sync(self, header: BlockHeader) -> None:
+        self._written_ns = self._environment.clock.monotonic_ns()
+        took_ns, size_bytes = self._written_ns - self.sync_began_ns, header.end - self._position
         self.bytes_written += size_bytes
         self.blocks_written += 1
         self.sync_ns += took_ns
@@ -355,14 +410,17 @@ class Wal:
 
     async def _write_seal(self) -> None:
         """Append an empty block, so that recovery does not take corruption before it for a torn write."""
+        header, write = self._prepare_block([], [], FLAG_SEAL)
         try:
-            await self._write_block([], [], [], (), FLAG_SEAL)
+            await self._environment.tasks.offload("wal", write)
+            self._record_sync(header)
+            self._advance(header, ())
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
             self._sealed = True  # no data is at risk, and the next file's header also acts as a seal
 
-    def fail(self, error: OSError) -> StorageFailed:
+    def fail(self, error: Exception) -> StorageFailed:
         """Stop the WAL permanently, fail all pending appends and return the exception to raise."""
         if self.failed is None:
             self.failed = StorageFailed(f"this node's disk failed and nothing more is written: {error}")
@@ -399,7 +457,7 @@ class Wal:
             self._spare = None
             self._spare_taken.set()
         self._seed = header.seed
-        self._position, self._entries = FIRST_BLOCK, 0
+        self._position, self._entries, self._written_end = FIRST_BLOCK, 0, 0
         parts = self._first_parts(first) if first is not None else []
         start = partial(self._start_file, header, min_bytes, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)

@@ -17,6 +17,7 @@ import plait
 from plait.config.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
 from plait.wire import messages
 from plait.wire.addresses import split_address
+from replication.runtime.poller import Poller
 from replication.runtime.real import KEEPALIVE_IDLE_S, RealNetwork
 from replication.storage.segment_files import OPEN_FILES_MAX
 from tests.integration.brokers import ROOT
@@ -88,13 +89,12 @@ async def test_silent_exclusive_consumer_frees_its_queue(tmp_path: Path) -> None
                 assert (await anext(consumer)).value in (b"job", b"next")
 
 
-async def test_accepted_sockets_have_keepalive() -> None:
-    network = RealNetwork()
+async def test_accepted_sockets_have_keepalive(nursery) -> None:
+    network = RealNetwork(Poller(nursery))
     (listener,) = await network.listen("127.0.0.1", 0)
     async with listener, await network.connect(*network.address_of(listener)), await listener.accept() as stream:
-        assert isinstance(stream, trio.SocketStream)
-        assert stream.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-        assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == KEEPALIVE_IDLE_S
+        assert stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert stream.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == KEEPALIVE_IDLE_S
 
 
 @pytest.mark.parametrize("clients", [1, 100, 1_000, 20_000])

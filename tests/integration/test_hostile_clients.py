@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from gateways.native.limits import WRITE_BUFFER_BYTES_HIGH
+from gateways.common.limits import WRITE_BUFFER_BYTES_HIGH
 from node.broker import Broker
 from node.broker.transactions import TransactionKey
 from node.coordinator.group_coordinator import Coordinator

@@ -35,7 +35,7 @@ async def running(
 
     async with trio.open_nursery() as nursery:
         environment = real_environment(str(folder / str(node)), nursery)
-        host = Host(environment.clock, failed)
+        host = Host(environment.clock, failed, environment.turn)
         environment.tasks.spawn("actors", host.run)
         peers = Peers(environment, host, Identity("tested", node, life), settings)
         _, port = await peers.listen("127.0.0.1", port)

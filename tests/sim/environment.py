@@ -17,7 +17,9 @@ import trio
 import trio.abc
 
 from replication.runtime.environment import Environment, Network
+from replication.runtime.turn import Turn
 from tests.sim.disk import CrashHere, SimDisk
+from tests.sim.network import SimNetwork
 from tests.sim.timers import sleep
 
 T = TypeVar("T")
@@ -71,6 +73,7 @@ class SimTasks:
         self._nursery = nursery
         self._random = random
         self._disk = disk
+        self.turn = Turn()
         self._lanes: dict[str, trio.Lock] = {}
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
@@ -100,6 +103,19 @@ class SimTasks:
                     raise CrashHere
         finally:
             lock.release()
+
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+        """See environment.Tasks."""
+        self.spawn("submitted work", self._run_submitted, work, done)
+
+    async def _run_submitted(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+        failure = None
+        try:
+            await self.offload("wal", work)
+        except OSError as error:
+            failure = error
+        with self.turn:
+            done(failure)
 
     async def _delay(self, cost_ns: int) -> None:
         await sleep((cost_ns + self._random.randrange(THREAD_DELAY_NS_MAX)) / 1e9, shielded=True)
@@ -142,6 +158,7 @@ def sim_environment(
     root = Random(seed)
     clock = clock or SimClock()
     tasks = SimTasks(nursery, Random(root.getrandbits(64)), disk)
-    return SimNode(
-        Environment(clock, Random(root.getrandbits(64)), disk, network or NoNetwork(), tasks), clock, disk
-    )
+    if isinstance(network, SimNetwork):
+        network.turn = tasks.turn
+    environment = Environment(clock, Random(root.getrandbits(64)), disk, network or NoNetwork(), tasks, tasks.turn)
+    return SimNode(environment, clock, disk)

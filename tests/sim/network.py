@@ -9,13 +9,15 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Protocol
 
 import trio
 import trio.abc
 
+from replication.runtime.environment import Buffer, Stream
+from replication.runtime.turn import Turn
 from tests.sim.timers import running_timers, sleep
 
 WINDOW_BYTES = 256 * 1024
@@ -52,19 +54,19 @@ class _Pipe:
         "_last",
         "_reader",
         "broken",
-        "chunk_end",
-        "count_overlapping",
         "internet",
         "link",
+        "pieces",
         "reader_gone",
         "size",
+        "stretch",
     )
 
     def __init__(self, internet: Internet, source: str, target: str, stretch: Stretch | None) -> None:
         self.internet = internet
         self.link = (source, target)
-        self.chunk_end = stretch
-        self.count_overlapping: deque[tuple[float, bytes]] = deque()
+        self.stretch = stretch
+        self.pieces: deque[tuple[float, bytes]] = deque()
         """(time of arrival, bytes), in order of arrival; b"" is the end."""
         self.size = 0
         self.broken = False
@@ -75,22 +77,22 @@ class _Pipe:
 
     def put(self, data: bytes) -> None:
         """Send something, which arrives or does not."""
-        if self.chunk_end is None or not data:
+        if self.stretch is None or not data:
             self._send(0.0, False, data)
         else:
-            for delay_s, overtaken, piece in self.chunk_end.judge(data):
+            for delay_s, overtaken, piece in self.stretch.judge(data):
                 self._send(delay_s, overtaken, piece)
 
     def _send(self, delay_s: float, overtaken: bool, data: bytes) -> None:
         arrival = trio.current_time() + delay_s + self.internet.random.uniform(*self.internet.delay_s)
         if overtaken and arrival > self._last:
-            insort(self.count_overlapping, (arrival, data), key=_arrival)
+            insort(self.pieces, (arrival, data), key=_arrival)
         else:
             self._last = arrival = max(self._last, arrival)
-            if self.count_overlapping and self.count_overlapping[-1][0] > arrival:
-                insort(self.count_overlapping, (arrival, data), key=_arrival)
+            if self.pieces and self.pieces[-1][0] > arrival:
+                insort(self.pieces, (arrival, data), key=_arrival)
             else:
-                self.count_overlapping.append((arrival, data))
+                self.pieces.append((arrival, data))
         self.size += len(data)
         if self._reader is not None and not self.internet.is_cut(*self.link):
             self._wake_at(arrival)
@@ -140,31 +142,26 @@ class _Pipe:
 
     def take(self, size_bytes: int) -> bytes:
         """Some of the first piece, or all that has arrived. The end stays where it is."""
-        arrival, data = self.count_overlapping[0]
+        arrival, data = self.pieces[0]
         if not data:
             return b""
         internet = self.internet
         if internet.whole_share and internet.random.random() < internet.whole_share:
             return self._take_all(size_bytes)
         taken = data[: internet.random.randrange(1, min(size_bytes, len(data)) + 1)]
-        self.count_overlapping.popleft()
+        self.pieces.popleft()
         if len(taken) < len(data):
-            self.count_overlapping.appendleft((arrival, data[len(taken) :]))
+            self.pieces.appendleft((arrival, data[len(taken) :]))
         self._taken(len(taken))
         return taken
 
     def _take_all(self, size_bytes: int) -> bytes:
         now = trio.current_time()
         taken: list[bytes] = []
-        while (
-            size_bytes
-            and self.count_overlapping
-            and self.count_overlapping[0][0] <= now
-            and self.count_overlapping[0][1]
-        ):
-            arrival, data = self.count_overlapping.popleft()
+        while size_bytes and self.pieces and self.pieces[0][0] <= now and self.pieces[0][1]:
+            arrival, data = self.pieces.popleft()
             if len(data) > size_bytes:
-                self.count_overlapping.appendleft((arrival, data[size_bytes:]))
+                self.pieces.appendleft((arrival, data[size_bytes:]))
                 data = data[:size_bytes]
             size_bytes -= len(data)
             taken.append(data)
@@ -178,19 +175,21 @@ class _Pipe:
 
     def wait_s(self) -> float:
         """Seconds until a reader has something; infinite while the link is cut or nothing was sent."""
-        if not self.count_overlapping or self.internet.is_cut(*self.link):
+        if not self.pieces or self.internet.is_cut(*self.link):
             return float("inf")
-        return max(self.count_overlapping[0][0] - trio.current_time(), 0.0)
+        return max(self.pieces[0][0] - trio.current_time(), 0.0)
 
 
 def _arrival(piece: tuple[float, bytes]) -> float:
     return piece[0]
 
 
-class SimStream(trio.abc.HalfCloseableStream):
+class SimStream(Stream):
     """One end of a connection."""
 
     def __init__(self, incoming: _Pipe, outgoing: _Pipe) -> None:
+        self.turn = Turn()
+        self._unsent = b""
         self._in = incoming
         self._out = outgoing
         self._closed = False
@@ -201,7 +200,7 @@ class SimStream(trio.abc.HalfCloseableStream):
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """See trio.abc.SendStream."""
         await trio.lowlevel.checkpoint()
-        rest = bytes(data)
+        rest, self._unsent = self._unsent + bytes(data), b""
         with _one_at_a_time(self._sending):
             self._check_sending()
             while rest:
@@ -212,6 +211,28 @@ class SimStream(trio.abc.HalfCloseableStream):
                     rest = rest[room:]
                 else:
                     await self._out.change()
+
+    def send_nowait(self, data: Buffer) -> bool:
+        """See environment.Stream."""
+        assert not self._unsent, "send_all must come first"
+        assert not self._sending.locked(), "send_all is running"
+        try:
+            self._check_sending()
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            return False
+        room = max(0, WINDOW_BYTES - self._out.size)
+        if room and data:
+            self._out.put(bytes(data[:room]))
+        self._unsent = bytes(data[room:])
+        return not self._unsent
+
+    async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
+        """See environment.Stream."""
+        while data := await self.receive_some(WINDOW_BYTES):
+            with self.turn:
+                if not on_data(data):
+                    return True
+        return False
 
     async def wait_send_all_might_not_block(self) -> None:
         """See trio.abc.SendStream."""
@@ -289,8 +310,9 @@ class _one_at_a_time:  # noqa: N801 - reads as a phrase
 class SimListener(trio.abc.Listener[trio.abc.Stream]):
     """A listening port."""
 
-    def __init__(self, internet: Internet, address: tuple[str, int]) -> None:
+    def __init__(self, internet: Internet, address: tuple[str, int], turn: Turn) -> None:
         self.internet = internet
+        self._turn = turn
         self.address = address
         self._arrived: deque[SimStream] = deque()
         self._changed = trio.Event()
@@ -298,6 +320,7 @@ class SimListener(trio.abc.Listener[trio.abc.Stream]):
 
     def offer(self, stream: SimStream) -> None:
         """A peer has connected."""
+        stream.turn = self._turn
         self._arrived.append(stream)
         self._changed.set()
 
@@ -378,7 +401,7 @@ class Internet:
             self.reset(host)
             return
         for pipe in self._of(host):
-            pipe.count_overlapping.clear()
+            pipe.pieces.clear()
             pipe.link = ("nowhere", "nowhere")
         self._cut["nowhere", "nowhere"] = None
 
@@ -409,6 +432,8 @@ class SimNetwork:
     def __init__(self, internet: Internet, host: str) -> None:
         self._internet = internet
         self._host = host
+        self.turn = Turn()
+        """The turn of the node that uses this network."""
 
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
         """See environment.Network. Whatever `host` says, the port is this host's."""
@@ -416,7 +441,7 @@ class SimNetwork:
         address = (self._host, port or self._internet.pick_port())
         if address in self._internet.listeners:
             raise OSError(f"{address}: address already in use")
-        listener = self._internet.listeners[address] = SimListener(self._internet, address)
+        listener = self._internet.listeners[address] = SimListener(self._internet, address, self.turn)
         return [listener]
 
     async def connect(self, host: str, port: int) -> trio.abc.Stream:
@@ -431,6 +456,7 @@ class SimNetwork:
         if listener is None:
             raise ConnectionRefusedError(f"{target}:{port}: connection refused")
         mine, theirs = internet.join(self._host, target, port)
+        mine.turn = self.turn
         listener.offer(theirs)
         return mine
 

@@ -76,7 +76,7 @@ class Process:
                 network = self.world.internet.network(self.host_name)
                 seed = self.world.random.getrandbits(64)
                 environment = sim_environment(nursery, seed, disk, clock=self._clock, network=network).environment
-                self.host = Host(environment.clock, self._failed)
+                self.host = Host(environment.clock, self._failed, environment.turn)
                 environment.tasks.spawn("actors", self.host.run)
                 self.peers = Peers(
                     environment,

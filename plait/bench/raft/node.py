@@ -242,10 +242,10 @@ def _batch() -> list[Proposal]:
 async def serve(config: NodeConfig) -> None:
     """Serve requests until stdin closes. The first response, with ID 0, carries the listen port."""
     async with trio.open_nursery() as nursery:
-        environment = real_environment(config.folder, nursery)
+        environment = real_environment(config.folder, nursery, dedicated=True)
         store = await Store.open(environment)
         nursery.start_soon(store.run)
-        host = Host(environment.clock, _failed)
+        host = Host(environment.clock, _failed, environment.turn)
         nursery.start_soon(host.run)
         identity = Identity(CLUSTER, config.node, store.incarnation)
         peers = Peers(environment, host, identity)

@@ -177,7 +177,7 @@ class Life:
         world = self.world
         self.store = await Store.open(environment, world.settings.storage)
         environment.tasks.spawn("store", self.store.run)
-        self.host = Host(environment.clock, self._actor_failed)
+        self.host = Host(environment.clock, self._actor_failed, environment.turn)
         environment.tasks.spawn("actors", self.host.run)
         past = self.box.begins(self.store.incarnation, self._seed)
         identity = Identity(CLUSTER_ID, self.box.node_id, self.store.incarnation, past)

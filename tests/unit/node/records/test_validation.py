@@ -13,6 +13,7 @@ from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, BatchValidator
 from plait.wire.errors import BadRequest, BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from replication.runtime.actor import Promise
+from replication.runtime.poller import Poller
 from replication.runtime.real import RealTasks
 
 
@@ -20,7 +21,7 @@ class Harness:
     """Submits batches for validation and records the order of the results."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self.validator = BatchValidator(RealTasks(nursery))
+        self.validator = BatchValidator(RealTasks(nursery, Poller(nursery)))
         self.told: list[str] = []
         self.allowed: dict[str, list[int]] = {}
 

@@ -35,6 +35,7 @@ from replication.machine.interface import Role, RoleChange
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
+from replication.runtime.poller import Poller
 from replication.runtime.real import RealTasks
 from tests.unit.node.partition.test_settings_barrier import Queue
 
@@ -45,7 +46,7 @@ class SlowTasks(RealTasks):
     """Holds offloaded work until the test releases it."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        super().__init__(nursery)
+        super().__init__(nursery, Poller(nursery))
         self.may_go_on = trio.Event()
 
     async def offload(self, lane: str, work: Callable[[], T]) -> T:

@@ -1,7 +1,7 @@
-"""Socket I/O and timeouts for one native connection: a reader task and a writer task around a `Session`.
+"""Socket I/O and timeouts for one client connection, around a protocol's `Session`.
 
-The writer starts only after HELLO, so silent connections are cheap. The session decides what to send and when to
-pause reading.
+Input is processed and responses are sent within a turn (replication/runtime/turn.py). The connection's two tasks
+run only when it has to wait: the reader under backpressure, and the writer for a full socket.
 """
 
 from __future__ import annotations
@@ -11,38 +11,37 @@ from typing import Protocol
 
 import trio
 
-from gateways.native.counters import Counters
-from gateways.native.limits import GatewayLimits
-from gateways.native.session import Session
-from plait.wire import messages
+from gateways.common.counters import ListenerCounters
+from gateways.common.limits import ListenerLimits
+from gateways.common.session import Session
 from plait.wire.errors import LimitReached, PlaitError, TimedOut
-from replication.runtime.environment import Clock
+from replication.runtime.environment import Clock, Stream
+from replication.runtime.turn import Stage, Turn
 
 HANDSHAKE_READ_BYTES = 4 * 1024
-"""Size of a socket read before HELLO."""
-READ_BYTES_MIN = 16 * 1024
-"""Minimum buffer size for a socket read. The size adapts to the client's traffic."""
-READ_BYTES_MAX = 256 * 1024
+"""Size of a socket read before the handshake ends."""
+LINGER_READ_BYTES = 256 * 1024
 THROTTLE_MS_MAX = 60_000
 """Maximum time for which the broker stops reading from a client after throttling one of its publishes."""
 MUTED_HEARTBEAT_S = 0.5
-"""Interval of heartbeats sent to a client while backpressure keeps the broker from reading its PINGs."""
+"""Interval of heartbeats sent to a client while backpressure keeps the broker from reading its own."""
 FINAL_ERROR_S = 1.0
-"""Timeout for sending the ERROR frame to a client that is rejected before its handshake completes."""
+"""Timeout for sending the error to a client that is rejected before its handshake completes."""
 LINGER_S = 1.0
 """How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
-client could miss the final ERROR.
+client could miss the final error.
 """
 LINGER_BYTES_MAX = 64 * 1024 * 1024
 """Maximum input that a closing connection reads and discards while it waits for the client to close."""
 
 
 class ConnectionOwner(Protocol):
-    """What a connection needs from the gateway: shared limits, counters and lifecycle callbacks."""
+    """What a connection needs from its listener: shared limits, counters and lifecycle callbacks."""
 
     clock: Clock
-    limits: GatewayLimits
-    counters: Counters
+    turn: Turn
+    limits: ListenerLimits
+    counters: ListenerCounters
 
     def new_session(self, connection: Connection) -> Session: ...
 
@@ -66,11 +65,14 @@ class Connection:
         "_silent_checks",
         "_stream",
         "_throttled_until_ns",
+        "_unread",
+        "_unsent",
+        "_writer_idle",
         "_writer_wake",
         "number",
     )
 
-    def __init__(self, number: int, stream: trio.abc.Stream, owner: ConnectionOwner) -> None:
+    def __init__(self, number: int, stream: Stream, owner: ConnectionOwner) -> None:
         self.number = number
         self._stream = stream
         self._owner = owner
@@ -78,13 +80,18 @@ class Connection:
         self._reading = trio.CancelScope()
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
+        self._writer_idle = False
+        self._unsent = False
+        """Whether the stream holds output that the writer task must send."""
+        self._unread = b""
+        """Input that arrived while the client was throttled."""
         self._throttled_until_ns = 0
         self._buffered_bytes = 0
         self._silent_checks: int | None = None
         """Heartbeat checks since the current read began; None while the socket is not being read."""
         self._last_error: PlaitError | None = None
 
-    # called by the gateway
+    # called by the listener
 
     async def run(self) -> None:
         """Serve the client until it disconnects, violates the protocol, stalls or is shut down."""
@@ -126,8 +133,10 @@ class Connection:
     # session.Driver callbacks
 
     def output_ready(self) -> None:
-        if self._writer_wake is not None:
-            self._writer_wake.set()
+        if self._writer_idle:
+            self._writer_idle = False
+            if not self._owner.turn.defer(Stage.REPLIES, self._send_now):
+                self._wake_writer()
 
     def reading_resumed(self) -> None:
         if self._reader_wake is not None:
@@ -141,7 +150,7 @@ class Connection:
     def on_internal_error(self, error: Exception) -> None:
         self._owner.on_internal_error(self, error)
 
-    # before HELLO
+    # the handshake
 
     async def _handshake(self) -> bool:
         with self._reading:
@@ -167,15 +176,15 @@ class Connection:
         if session.bytes_received:
             await self._linger()
 
-    # after HELLO
+    # after the handshake
 
     async def _serve(self) -> None:
         session = self._session
         assert session is not None, "the handshake creates the session"
-        self._reading = trio.CancelScope()  # the handshake's scope may have been cancelled just after HELLO
+        self._reading = trio.CancelScope()  # the handshake's scope may have been cancelled just as it ended
         async with trio.open_nursery() as nursery:
             flushed = trio.Event()
-            nursery.start_soon(self._write, session, flushed, nursery.cancel_scope, name="native writer")
+            nursery.start_soon(self._write, session, flushed, nursery.cancel_scope, name="connection writer")
             with self._reading:
                 await self._read(session)
             if session.closing:
@@ -187,36 +196,48 @@ class Connection:
 
     async def _read(self, session: Session) -> None:
         """Read until the client disconnects or the session closes."""
-        size_bytes = READ_BYTES_MIN
-        await self._process_buffered(session)
-        while not session.closing:
-            self._silent_checks = 0
-            try:
-                data = await self._receive(session, size_bytes)
-            finally:
-                self._silent_checks = None
-            if not data:
+        while True:
+            await self._process_buffered(session)
+            if session.closing:
                 return
-            size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)
-            if session.throttle_ms or self._throttled_until_ns:
-                await self._until_reading(session)
-            self._feed(session, data)
-            if session.reading_paused or session.throttle_ms:
-                await self._process_buffered(session)
+            if self._unread:
+                data, self._unread = self._unread, b""
+                self._feed(session, data)
+            elif not await self._receive(session):
+                return
 
-    async def _receive(self, session: Session, size_bytes: int) -> bytes | bytearray:
-        """Read from the socket. Returns b"" if the client disconnected or stalled mid-frame."""
-        try:
-            if not session.mid_frame:
-                return await self._stream.receive_some(size_bytes)
-            with trio.move_on_after(self._owner.limits.frame_stall_s):
-                return await self._stream.receive_some(size_bytes)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            return b""
-        self._owner.counters.connections_stalled += 1
+    async def _receive(self, session: Session) -> bool:
+        """Process input until backpressure applies. Return False if the client disconnected or stalled."""
         limit_s = self._owner.limits.frame_stall_s
+        self._silent_checks = 0
+        try:
+            with trio.CancelScope() as stall:
+                was_mid_frame = False
+
+                def watch_progress() -> None:
+                    nonlocal was_mid_frame
+                    if was_mid_frame or session.mid_frame:
+                        was_mid_frame = session.mid_frame
+                        stall.relative_deadline = limit_s if was_mid_frame else math.inf
+
+                def on_data(data: bytes) -> bool:
+                    self._silent_checks = 0
+                    if session.throttle_ms:
+                        self._unread = data
+                        return False
+                    self._feed(session, data)
+                    watch_progress()
+                    return not (session.reading_paused or session.throttle_ms or session.closing)
+
+                watch_progress()
+                return await self._stream.receive_each(on_data)
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            return False
+        finally:
+            self._silent_checks = None
+        self._owner.counters.connections_stalled += 1
         session.end(TimedOut(f"the rest of a frame did not arrive within {limit_s:g} s"))
-        return b""
+        return False
 
     def _feed(self, session: Session, data: bytes | bytearray) -> None:
         """Feed input to the session and enforce the gateway-wide limit on buffered input."""
@@ -249,7 +270,7 @@ class Connection:
                 await self._until_unmuted(session)
                 return
             if not (session.closing or session.write_buffer.size_bytes):
-                session.write_buffer.append(messages.ok(0))
+                session.send_heartbeat()
 
     async def _until_unmuted(self, session: Session) -> None:
         clock = self._owner.clock
@@ -270,6 +291,23 @@ class Connection:
             else:
                 return
 
+    def _send_now(self) -> None:
+        """Send buffered output without blocking, and wake the writer task if anything is left to do."""
+        session = self._session
+        if session is None or self._writer_wake is None:
+            return
+        data = session.write_buffer.take()
+        self._owner.counters.bytes_sent += len(data)
+        self._unsent = not self._stream.send_nowait(data)
+        if self._unsent or session.write_buffer.size_bytes or session.closing:
+            self._wake_writer()
+        else:
+            self._writer_idle = True
+
+    def _wake_writer(self) -> None:
+        if self._writer_wake is not None:
+            self._writer_wake.set()
+
     async def _write(self, session: Session, flushed: trio.Event, connection_scope: trio.CancelScope) -> None:
         """Send buffered output until the session is closing and the buffer is empty."""
         counters = self._owner.counters
@@ -277,7 +315,8 @@ class Connection:
         try:
             while True:
                 data = buffer.take()
-                if data:
+                if data or self._unsent:
+                    self._unsent = False
                     await self._send(data)
                     counters.bytes_sent += len(data)
                 elif session.closing:
@@ -285,8 +324,11 @@ class Connection:
                     return
                 else:
                     self._writer_wake = trio.Event()
-                    await self._writer_wake.wait()
-                    self._writer_wake = None
+                    self._writer_idle = True
+                    try:
+                        await self._writer_wake.wait()
+                    finally:
+                        self._writer_idle, self._writer_wake = False, None
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             connection_scope.cancel()
         except trio.TooSlowError:
@@ -298,12 +340,11 @@ class Connection:
             await self._stream.send_all(data)
 
     async def _linger(self) -> None:
-        """Half-close and discard input briefly, so that a client that is still sending sees the final ERROR."""
+        """Half-close and discard input briefly, so that a client that is still sending sees the final error."""
         dropped = 0
         with trio.move_on_after(LINGER_S):
-            if isinstance(self._stream, trio.abc.HalfCloseableStream):
-                await self._stream.send_eof()
-            while dropped < LINGER_BYTES_MAX and (data := await self._stream.receive_some(READ_BYTES_MAX)):
+            await self._stream.send_eof()
+            while dropped < LINGER_BYTES_MAX and (data := await self._stream.receive_some(LINGER_READ_BYTES)):
                 dropped += len(data)
 
     def _close_session(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateways.native.write_buffer import JOIN_BYTES_MAX, SEND_BYTES, WriteBuffer
+from gateways.common.write_buffer import JOIN_BYTES_MAX, SEND_BYTES, WriteBuffer
 
 
 class Watched(WriteBuffer):

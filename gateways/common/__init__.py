@@ -1,0 +1,1 @@
+"""What all protocol gateways share: the listener, connection I/O, buffers and limits."""

@@ -1,0 +1,223 @@
+"""The TCP server of every gateway: accepting, the connection limit, timeouts and graceful shutdown."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from typing import ClassVar
+
+import structlog
+import trio
+
+from gateways.common.connection import FINAL_ERROR_S, Connection
+from gateways.common.counters import ListenerCounters
+from gateways.common.limits import ListenerLimits
+from gateways.common.session import Session
+from plait.wire.errors import LimitReached, PlaitError, TimedOut, Unavailable
+from replication.runtime.environment import Environment, Stream
+
+ACCEPT_BACKOFF_MS = 100
+"""Pause after accept() fails, for example for lack of file descriptors."""
+CHECKS_PER_TIMEOUT = 8
+"""Heartbeat checks within one heartbeat timeout."""
+
+
+class Listener(ABC):
+    """Serves one protocol on one address. Call `start`, then `run` in a task.
+
+    `stop` shuts down gracefully, and cancelling `run` shuts down immediately. Both requeue the clients' leases.
+    """
+
+    protocol: ClassVar[str]
+    handshake: ClassVar[str]
+    """The name of the protocol's first request, for error messages."""
+
+    def __init__(
+        self, env: Environment, host: str, port: int, limits: ListenerLimits, counters: ListenerCounters
+    ) -> None:
+        self.clock = env.clock
+        self.turn = env.turn
+        self.limits = limits
+        self.counters = counters
+        self._network = env.network
+        self._address = (host, port)
+        self._listeners: list[trio.abc.Listener[Stream]] = []
+        self._accepting = trio.CancelScope()
+        self._connections: dict[int, Connection] = {}
+        self._handshakes: OrderedDict[int, tuple[int, Connection]] = OrderedDict()
+        """Connections in their handshake, in deadline order."""
+        self._handshake_begun = trio.Event()
+        self._last_number = 0
+        self._refusing = 0
+        self._accept_failing = False
+        self._running = False
+        self._stopping = trio.Event()
+        self._stopped = trio.Event()
+        self._empty: trio.Event | None = None
+        self._log = structlog.get_logger(f"plait.gateways.{self.protocol}")
+
+    async def start(self) -> tuple[str, int]:
+        """Listen, and return the (host, port) that clients can connect to. Raises OSError."""
+        self._listeners.extend(await self._network.listen(*self._address))
+        host, port = self._network.address_of(self._listeners[0])
+        self._log.info("listening", host=host, port=port)
+        return host, port
+
+    async def run(self) -> None:
+        if self._stopping.is_set():
+            return
+        assert self._listeners, "run() before start()"
+        self._running = True
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._accept_all, nursery, name=f"{self.protocol} accept")
+                nursery.start_soon(self._expire_handshakes, name=f"{self.protocol} handshakes")
+                if self.limits.heartbeat_timeout_s:
+                    nursery.start_soon(self._check_heartbeats, name=f"{self.protocol} heartbeats")
+                await self._stopping.wait()
+                self._accepting.cancel()
+                await self._close_listeners()
+                await self._shut_down_connections()
+                nursery.cancel_scope.cancel()
+        finally:
+            await self._close_listeners()
+            self._stopped.set()
+
+    async def stop(self) -> None:
+        """Stop accepting, notify the clients, flush and close, within `shutdown_flush_s`."""
+        self._stopping.set()
+        if self._running:
+            await self._stopped.wait()
+        else:
+            await self._close_listeners()
+
+    @abstractmethod
+    def new_session(self, connection: Connection) -> Session: ...
+
+    @abstractmethod
+    def encode_refusal(self, error: PlaitError) -> bytes:
+        """Encode an error for a client that gets no session."""
+
+    # ConnectionOwner callbacks
+
+    def on_established(self, connection: Connection) -> None:
+        """Cancel the connection's handshake timeout."""
+        self._handshakes.pop(connection.number, None)
+
+    def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
+        self.counters.heartbeat_timeouts += 1
+        self._log.info("heartbeat timeout", connection=connection.number, timeout_s=timeout_s)
+
+    def on_closed(self, connection: Connection) -> None:
+        self._handshakes.pop(connection.number, None)
+        self._connections.pop(connection.number, None)
+        self.counters.connections_now = len(self._connections)
+        if self._empty is not None and not self._connections:
+            self._empty.set()
+
+    def on_internal_error(self, connection: Connection, error: Exception) -> None:
+        self.counters.internal_errors += 1
+        self._log.error("session failed", connection=connection.number, exc_info=error)
+
+    # accepting
+
+    async def _accept_all(self, nursery: trio.Nursery) -> None:
+        with self._accepting:
+            async with trio.open_nursery() as acceptors:
+                for listener in self._listeners:
+                    acceptors.start_soon(self._accept, listener, nursery)
+
+    async def _accept(self, listener: trio.abc.Listener[Stream], nursery: trio.Nursery) -> None:
+        while True:
+            try:
+                stream = await listener.accept()
+            except OSError as error:
+                await self._back_off(error)
+                continue
+            self._accept_failing = False
+            if len(self._connections) < self.limits.connections_max:
+                self._serve(stream, nursery)
+            else:
+                await self._reject_connection(stream, nursery)
+
+    async def _back_off(self, error: OSError) -> None:
+        """Pause after accept() fails. Clients wait in the listen backlog."""
+        self.counters.accept_errors += 1
+        if not self._accept_failing:
+            self._accept_failing = True
+            self._log.warning("cannot accept", error=str(error), connections=len(self._connections))
+        await self.clock.sleep_until(self.clock.monotonic_ns() + ACCEPT_BACKOFF_MS * 1_000_000)
+
+    def _serve(self, stream: Stream, nursery: trio.Nursery) -> None:
+        self._last_number += 1
+        connection = Connection(self._last_number, stream, self)
+        self._connections[connection.number] = connection
+        self.counters.connections_accepted += 1
+        self.counters.connections_now = len(self._connections)
+        deadline_ns = self.clock.monotonic_ns() + round(self.limits.handshake_timeout_s * 1e9)
+        self._handshakes[connection.number] = (deadline_ns, connection)
+        self._handshake_begun.set()
+        nursery.start_soon(connection.run, name=f"{self.protocol} connection")
+
+    async def _reject_connection(self, stream: Stream, nursery: trio.Nursery) -> None:
+        self.counters.connections_refused += 1
+        if self._refusing < self.limits.refusals_max:
+            self._refusing += 1
+            nursery.start_soon(self._refuse, stream)
+        else:
+            await trio.aclose_forcefully(stream)
+
+    async def _refuse(self, stream: Stream) -> None:
+        limit = self.limits.connections_max
+        error = LimitReached(f"this broker has {limit} connections, which is its limit; try again later")
+        try:
+            with trio.move_on_after(FINAL_ERROR_S):
+                await stream.send_all(self.encode_refusal(error))
+                await stream.send_eof()
+                await stream.receive_some(1)  # wait for the client to close or send
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            pass  # the client disconnected
+        finally:
+            self._refusing -= 1
+            await trio.aclose_forcefully(stream)
+
+    async def _expire_handshakes(self) -> None:
+        """Enforce all handshake timeouts from one task, so that connections need no timers."""
+        while True:
+            while not self._handshakes:  # a connection may be gone again before this task wakes
+                self._handshake_begun = trio.Event()
+                await self._handshake_begun.wait()
+            deadline_ns, connection = next(iter(self._handshakes.values()))
+            if deadline_ns > self.clock.monotonic_ns():
+                await self.clock.sleep_until(deadline_ns)
+            elif self._handshakes.pop(connection.number, None):
+                self.counters.handshakes_late += 1
+                limit_s = self.limits.handshake_timeout_s
+                cause = f"no {self.handshake} came within {limit_s:g} s"
+                connection.shut_down(TimedOut(f"{cause}; the connection is closed"))
+
+    async def _check_heartbeats(self) -> None:
+        """Check all connections from one task, so that reads need no timers."""
+        interval_s = self.limits.heartbeat_timeout_s / CHECKS_PER_TIMEOUT
+        while True:
+            await self.clock.sleep_until(self.clock.monotonic_ns() + round(interval_s * 1e9))
+            for connection in self._connections.values():
+                connection.check_heartbeat(interval_s)
+
+    # shutdown
+
+    async def _shut_down_connections(self) -> None:
+        if not self._connections:
+            return
+        self._empty = trio.Event()
+        error = Unavailable("broker is shutting down; connect again later or to another node")
+        for connection in list(self._connections.values()):
+            connection.shut_down(error)
+        with trio.move_on_after(self.limits.shutdown_flush_s):
+            await self._empty.wait()
+
+    async def _close_listeners(self) -> None:
+        listeners, self._listeners = self._listeners, []
+        with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
+            for listener in listeners:
+                await listener.aclose()
