@@ -336,8 +336,8 @@ class ActorTasks:
     async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         return await self._tasks.offload(thread_queue, work)
 
-    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
-        self._tasks.submit(work, done)
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None], brief: bool) -> None:
+        self._tasks.submit(work, done, brief)
 
     async def _run(self, run: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
         try:

@@ -131,8 +131,11 @@ class Tasks(Protocol):
         A cancelled caller still waits for running work to finish.
         """
 
-    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
-        """Start blocking `work`, and call `done` with its exception or None in a turn. Cheaper than `offload`."""
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None], brief: bool) -> None:
+        """Start blocking `work`, and call `done` with its exception or None in a turn. Cheaper than `offload`.
+
+        `brief` work may run on the event loop if the node is otherwise idle and recent work was fast.
+        """
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,8 @@ import trio
 
 from replication.runtime import portable
 from replication.runtime.environment import TIMER_S_MAX, Buffer, Environment, Memory, Stream
-from replication.runtime.poller import PolledListener, PolledStream, Poller
+from replication.runtime.poller import Poller
+from replication.runtime.sockets import PolledListener, PolledStream
 
 T = TypeVar("T")
 LISTEN_BACKLOG_CONNECTIONS = 1024
@@ -202,8 +203,8 @@ class RealTasks:
         finally:
             self._poller.trio_waits -= 1
 
-    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
-        self._poller.submit(work, done)
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None], brief: bool) -> None:
+        self._poller.submit(work, done, brief)
 
 
 def real_memory() -> Memory:

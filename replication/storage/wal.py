@@ -328,7 +328,8 @@ class Wal:
         table = [row for item in batch for row in item.table]
         if table:
             header, write = self._prepare_block(batch, table)
-            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups))
+            small = header.payload_bytes < SMALL_BLOCK_BYTES
+            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups), small)
         else:  # only barriers
             self._finish_write(batch)
         return True

@@ -104,7 +104,7 @@ class SimTasks:
         finally:
             lock.release()
 
-    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+    def submit(self, work: Callable[[], None], done: Callable[[Exception | None], None], brief: bool) -> None:
         """See environment.Tasks."""
         self.spawn("submitted work", self._run_submitted, work, done)
 
