@@ -48,7 +48,7 @@ def rabbitmq_server(folder: Path) -> Iterator[pika.BlockingConnection]:
     epmd = _installed("epmd", shutil.which("epmd"))
     port, names_port, nodes_port = _free_ports(3)
     log = folder / "rabbitmq.log"
-    environment = _rabbitmq_environment(folder, port, names_port, nodes_port)
+    environment = rabbitmq_environment(folder, port, names_port, nodes_port)
     with (
         _child([epmd, "-address", "127.0.0.1", "-port", str(names_port)], folder / "epmd.log", environment),
         _child([program], log, environment) as child,
@@ -61,7 +61,7 @@ def rabbitmq_server(folder: Path) -> Iterator[pika.BlockingConnection]:
         connection.close()
 
 
-def _rabbitmq_environment(folder: Path, port: int, names_port: int, nodes_port: int) -> dict[str, str]:
+def rabbitmq_environment(folder: Path, port: int, names_port: int, nodes_port: int) -> dict[str, str]:
     """Override all settings that RabbitMQ would otherwise take from the machine."""
     settings = folder / "rabbitmq.conf"
     settings.write_text(

@@ -1,0 +1,1 @@
+"""Benchmarks of Plait against other brokers, run by scripts/compare."""

@@ -1,0 +1,107 @@
+"""Starts clusters of Plait, RabbitMQ and Kafka on free loopback ports, with default settings where possible."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.chaos.boxes import free_ports
+from tests.compare import install
+from tests.compare.processes import Processes
+from tests.differential.servers import rabbitmq_environment
+
+KAFKA_CLUSTER_ID = "cGxhaXQtY29tcGFyZS0wMQ"
+
+
+@dataclass(frozen=True)
+class Cluster:
+    processes: Processes
+    nodes: int
+    ports: dict[str, int]
+    """The first node's port for each protocol."""
+    has_replicas: Callable[[int], bool] = lambda queues: True
+    """Whether every node holds this many queues. Only needed if the protocol cannot check it."""
+
+
+def plait(processes: Processes, nodes: int, python: Path) -> Cluster:
+    ports = free_ports(3 * nodes)
+    native, peer, http = ([f"127.0.0.1:{port}" for port in ports[n::3]] for n in range(3))
+    ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
+    for n in range(nodes):
+        flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
+        if nodes > 1:
+            flags += ["--initial", ",".join(peer)]
+        processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags)
+    processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
+    return Cluster(processes, nodes, {"native": ports[0]})
+
+
+def rabbitmq(processes: Processes, nodes: int) -> Cluster:
+    prefix = install.rabbitmq()
+    epmd_port, *ports = free_ports(1 + 2 * nodes)
+    amqp, distribution = ports[:nodes], ports[nodes:]
+    folders = [processes.folder / f"node-{n}" for n in range(nodes)]
+    cookie = secrets.token_hex()
+    environments = []
+    for n, folder in enumerate(folders):
+        folder.mkdir()
+        (folder / ".erlang.cookie").touch(0o600)
+        (folder / ".erlang.cookie").write_text(cookie)
+        environments.append(rabbitmq_environment(folder, amqp[n], epmd_port, distribution[n]))
+    members = "".join(
+        f"cluster_formation.classic_config.nodes.{n} = {environment['RABBITMQ_NODENAME']}\n"
+        for n, environment in enumerate(environments, 1)
+    )
+    processes.spawn(prefix / "bin/epmd", "-address", "127.0.0.1", "-port", epmd_port)
+    processes.wait_until(lambda: _accepts(epmd_port), "epmd")
+    for environment in environments:
+        with open(environment["RABBITMQ_CONFIG_FILE"], "a") as settings:
+            settings.write(members)
+        path = {"PATH": f"{prefix}/bin:{os.environ['PATH']}"}
+        processes.spawn(prefix / "lib/rabbitmq/sbin/rabbitmq-server", variables=environment | path)
+    _wait_for_ports(processes, amqp)
+
+    def has_replicas(queues: int) -> bool:
+        # Each replica has a directory whose name starts with the virtual host: "/" is 2F.
+        return all(len(list(folder.glob("mnesia/*/quorum/*/2F_*"))) == queues for folder in folders)
+
+    return Cluster(processes, nodes, {"amqp": amqp[0]}, has_replicas)
+
+
+def kafka(processes: Processes, nodes: int) -> Cluster:
+    java = ["java", "-Xmx1g", "-cp", f"{install.kafka()}/*"]
+    ports = free_ports(2 * nodes)
+    clients, controllers = ports[:nodes], ports[nodes:]
+    files = [processes.folder / f"node-{n}.properties" for n in range(nodes)]
+    for n, file in enumerate(files):
+        settings = {
+            "node.id": n,
+            "process.roles": "broker,controller",
+            "listeners": f"PLAINTEXT://127.0.0.1:{clients[n]},CONTROLLER://127.0.0.1:{controllers[n]}",
+            "controller.listener.names": "CONTROLLER",
+            "controller.quorum.voters": ",".join(f"{m}@127.0.0.1:{port}" for m, port in enumerate(controllers)),
+            "log.dirs": processes.folder / f"node-{n}",
+            "min.insync.replicas": nodes // 2 + 1,
+            "auto.create.topics.enable": "false",
+            "log.segment.delete.delay.ms": 0,  # frees the disk before the next workload
+        }
+        file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+        install.run(*java, "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
+    for file in files:
+        processes.spawn(*java, "kafka.Kafka", file)
+    _wait_for_ports(processes, clients)
+    return Cluster(processes, nodes, {"kafka": clients[0]})
+
+
+def _wait_for_ports(processes: Processes, ports: list[int]) -> None:
+    for port in ports:
+        processes.wait_until(lambda port=port: _accepts(port), f"port {port}")
+
+
+def _accepts(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

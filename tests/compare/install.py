@@ -1,0 +1,114 @@
+"""Installs the peers, an optimized Python and Plait's wheel into the cache directory."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compare.processes import CompareFailed, clean_environment
+
+ROOT = Path(__file__).resolve().parents[2]
+PYTHON_VERSION = "3.14"
+RABBITMQ_VERSION = "4.2.5"
+KAFKA_VERSION = "4.3.1"
+CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2")
+NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
+"""Git pathspecs of files that cannot change the wheel."""
+
+
+def cache() -> Path:
+    folder = Path(os.environ.get("PLAIT_COMPARE_CACHE") or Path.home() / ".cache/plait-compare").resolve()
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder
+
+
+def run(*command: str | Path) -> str:
+    """Run a command in the checkout and return its output. Raises CompareFailed."""
+    if not shutil.which(command[0]):
+        raise CompareFailed(f"{command[0]} was not found. Install it, or add it to PATH.")
+    done = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True)
+    if done.returncode != 0:
+        raise CompareFailed(f"{' '.join(map(str, command))} failed:\n{done.stdout}{done.stderr}")
+    return done.stdout.strip()
+
+
+def rabbitmq() -> Path:
+    """Return the conda environment that holds RabbitMQ and Erlang."""
+    return _conda("rmq", "rabbitmq-server", RABBITMQ_VERSION)
+
+
+def kafka() -> Path:
+    """Return the directory of Kafka's jars."""
+    folder = cache() / "kafka"
+    if not (folder / f"libs/kafka_2.13-{KAFKA_VERSION}.jar").exists():
+        print(f"installing Kafka {KAFKA_VERSION}", file=sys.stderr)
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        dependencies = "".join(
+            f"<dependency><groupId>org.apache.kafka</groupId><artifactId>{name}</artifactId>"
+            f"<version>{KAFKA_VERSION}</version></dependency>"
+            for name in ("kafka_2.13", "kafka-tools")
+        )
+        (folder / "pom.xml").write_text(
+            "<project><modelVersion>4.0.0</modelVersion><groupId>plait</groupId><artifactId>compare</artifactId>"
+            f"<version>1</version><dependencies>{dependencies}</dependencies></project>"
+        )
+        run("mvn", "-q", "-B", "-f", folder / "pom.xml", "dependency:copy-dependencies", "-DoutputDirectory=new")
+        (folder / "new").rename(folder / "libs")
+    return folder / "libs"
+
+
+def base_python() -> Path:
+    if chosen := os.environ.get("PLAIT_COMPARE_PYTHON"):
+        return Path(shutil.which(chosen) or chosen).absolute()
+    return _conda("python", "python", PYTHON_VERSION) / "bin/python"
+
+
+def wheel(python: Path) -> Path:
+    """Return a wheel of the checkout, including uncommitted changes. Builds it only if the source has changed."""
+    listed = run("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", *NOT_BUILT).split("\0")
+    names = sorted(name for name in listed if (ROOT / name).is_file())
+    contents = [name.encode() + (ROOT / name).read_bytes() for name in names]
+    folder = cache() / "wheels" / _digest(python, *contents)
+    if not any(folder.glob("*.whl")):
+        print("building the wheel, which can take a few minutes", file=sys.stderr)
+        with tempfile.TemporaryDirectory() as source:  # compiled modules must not end up in the checkout
+            for name in names:
+                Path(source, name).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy(ROOT / name, Path(source, name))
+            build = (python, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", folder, source)
+            run("env", "PLAIT_COMPILE=1", *build)  # fail instead of measuring a pure Python wheel
+    return next(folder.glob("*.whl"))
+
+
+def venv(python: Path, wheel: Path) -> Path:
+    """Return the interpreter of a virtual environment that holds the wheel and the peers' clients."""
+    constraints = ROOT / "constraints.txt"
+    folder = (
+        cache() / "venvs" / _digest(python, wheel.read_bytes(), constraints.read_bytes(), str(CLIENTS).encode())
+    )
+    if not (folder / "complete").exists():
+        print(f"installing {wheel.name} and the clients", file=sys.stderr)
+        run(python, "-m", "venv", "--clear", folder)
+        run(folder / "bin/python", "-m", "pip", "install", "--constraint", constraints, wheel, *CLIENTS)
+        (folder / "complete").touch()
+    return folder / "bin/python"
+
+
+def _conda(name: str, package: str, version: str) -> Path:
+    prefix = cache() / name
+    if not any(prefix.glob(f"conda-meta/{package}-{version}[.-]*.json")):
+        print(f"installing {package} {version}", file=sys.stderr)
+        shutil.rmtree(prefix, ignore_errors=True)
+        channel = ("--override-channels", "--channel", "conda-forge")
+        run("micromamba", "create", "--yes", "--prefix", prefix, *channel, f"{package}={version}")
+    return prefix
+
+
+def _digest(python: Path, *contents: bytes) -> str:
+    return hashlib.sha256(b"\0".join([bytes(python), run(python, "-VV").encode(), *contents])).hexdigest()[:16]

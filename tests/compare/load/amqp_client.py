@@ -1,0 +1,37 @@
+"""aio-pika, with quorum queues, persistent messages and publisher confirms."""
+
+from __future__ import annotations
+
+import aio_pika
+
+
+class Client:
+    def __init__(self, stack, port, nodes):
+        self._stack, self._port, self._nodes = stack, port, nodes
+        self._created = {}
+
+    async def sender(self, name):
+        exchange = (await self._queue(name)).channel.default_exchange
+        persistent = aio_pika.DeliveryMode.PERSISTENT
+        return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), name)
+
+    async def consume(self, name, prefetch, on_acked):
+        async def on_message(message):
+            await message.ack()
+            on_acked(message.body)
+
+        queue = await self._queue(name)
+        await queue.channel.set_qos(prefetch_count=prefetch)
+        await queue.consume(on_message)
+
+    async def delete_all(self):
+        for queue in self._created.values():
+            await queue.delete(if_unused=False, if_empty=False)
+
+    async def _queue(self, name):
+        connection = await aio_pika.connect(host="127.0.0.1", port=self._port)
+        await self._stack.enter_async_context(connection)
+        channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
+        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": self._nodes}
+        queue = self._created[name] = await channel.declare_queue(name, durable=True, arguments=arguments)
+        return queue

@@ -1,0 +1,67 @@
+"""Plait's SDK."""
+
+from __future__ import annotations
+
+import asyncio
+from time import perf_counter
+
+import plait
+
+CONNECT_TIMEOUT_S = 60
+SENDS_PER_CLOCK_READ = 1000
+
+
+class Client:
+    def __init__(self, stack, port, nodes):
+        self._stack, self._port, self._nodes = stack, port, nodes
+        self._created = {}
+        self._consumers = []
+
+    async def sender(self, name):
+        return (await self._queue(name)).publish
+
+    async def consume(self, name, prefetch, on_acked):
+        consumer = (await self._queue(name)).consume(prefetch=prefetch)
+        await consumer.start()
+
+        async def run():
+            async with consumer:
+                async for message in consumer:
+                    await message.ack()
+                    on_acked(message.value)
+
+        tasks = await self._stack.enter_async_context(asyncio.TaskGroup())
+        self._consumers.append((consumer, tasks.create_task(run())))
+
+    async def producer(self, name, partitions):
+        client = await self._connect()
+        topic = self._created[name] = await client.topic(name, partitions=partitions, replicas=self._nodes)
+        producer = await self._stack.enter_async_context(topic.producer())
+
+        async def produce(body, until_s):
+            count = 0
+            while perf_counter() < until_s:
+                for _ in range(SENDS_PER_CLOCK_READ):
+                    await producer.send(body)
+                count += SENDS_PER_CLOCK_READ
+            await producer.flush()
+            return count
+
+        return produce
+
+    async def delete_all(self):
+        for consumer, task in self._consumers:
+            consumer.stop()
+            await task
+        for destination in self._created.values():
+            for partition in (await destination.describe()).details["partitions_detail"]:
+                assert len(partition["replicas"]) == self._nodes, f"expected {self._nodes} replicas: {partition}"
+            await destination.delete()
+
+    async def _queue(self, name):
+        queue = self._created[name] = await (await self._connect()).queue(name, replicas=self._nodes)
+        return queue
+
+    async def _connect(self):
+        connection = plait.connect(f"127.0.0.1:{self._port}", connect_timeout_s=CONNECT_TIMEOUT_S)
+        return await self._stack.enter_async_context(connection)

@@ -1,0 +1,73 @@
+"""The workloads, written once for all client libraries.
+
+Each takes a client from a `*_client` module, sets up, and returns a function that runs one round until a
+`perf_counter` time. That function returns the number of messages and their latencies in seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import struct
+from time import perf_counter
+
+PREFETCH = 20
+TIMESTAMP = struct.Struct("d")
+PARTITIONS = 6
+
+
+async def publish(client, name, *, size_bytes, connections, queues):
+    """Each connection publishes one message at a time and waits for its confirmation."""
+    senders = [await client.sender(f"{name}-{n % queues}") for n in range(connections)]
+    body = os.urandom(size_bytes)
+
+    async def send_until(send, until_s, latencies):
+        while (started_s := perf_counter()) < until_s:
+            await send(body)
+            latencies.append(perf_counter() - started_s)
+
+    async def run(until_s):
+        latencies = []
+        await asyncio.gather(*(send_until(send, until_s, latencies) for send in senders))
+        return len(latencies), latencies
+
+    return run
+
+
+async def deliver(client, name, *, size_bytes, connections, consumers):
+    """Publish as above to consumers that ack each message. A round ends when all its messages are acked."""
+    senders = [await client.sender(name) for _ in range(connections)]
+    padding = os.urandom(size_bytes - TIMESTAMP.size)
+    backlog = asyncio.Queue(consumers * PREFETCH)  # one item per unacked message
+    latencies = []
+
+    def on_acked(body):
+        latencies.append(perf_counter() - TIMESTAMP.unpack_from(body)[0])
+        backlog.get_nowait()
+        backlog.task_done()
+
+    async def send_until(send, until_s):
+        while perf_counter() < until_s:
+            await backlog.put(None)
+            await send(TIMESTAMP.pack(perf_counter()) + padding)
+
+    async def run(until_s):
+        latencies.clear()
+        await asyncio.gather(*(send_until(send, until_s) for send in senders))
+        await backlog.join()
+        return len(latencies), latencies
+
+    for _ in range(consumers):
+        await client.consume(name, PREFETCH, on_acked)
+    return run
+
+
+async def batched(client, name, *, size_bytes):
+    """One buffering producer sends at full speed. Latency would only reflect its buffer size, so there is none."""
+    produce = await client.producer(name, PARTITIONS)
+    body = os.urandom(size_bytes)
+
+    async def run(until_s):
+        return await produce(body, until_s), []
+
+    return run

@@ -1,0 +1,125 @@
+"""Run the same workloads on Plait and other brokers. Prints Markdown tables, and progress on standard error."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from tests.compare import brokers, install, table
+from tests.compare.measure import measure, running_load
+from tests.compare.plan import PEERS, WORKLOADS, Peer
+from tests.compare.processes import CompareFailed, Processes
+
+SETTLE_S = 2.0
+"""Wait between startup and reading the idle memory."""
+WARM_UP_TOPIC_S = 10.0
+"""The JVM warm-up replaces its topic this often, to bound disk usage."""
+VARIABLES = """variables:
+  PLAIT_COMPARE_CACHE    directory for peers, wheels and environments (default: ~/.cache/plait-compare)
+  PLAIT_COMPARE_PYTHON   interpreter for Plait and all clients (default: installed from conda-forge)"""
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        "scripts/compare", description=__doc__, epilog=VARIABLES, formatter_class=argparse.RawTextHelpFormatter
+    )
+    add = parser.add_argument
+    add("--peers", nargs="+", choices=PEERS, default=list(PEERS), help="default: all")
+    add("--nodes", nargs="+", type=int, choices=(1, 3), default=[1, 3], help="default: both")
+    add("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all")
+    add("--rounds", type=int, default=3, metavar="N", help="measured rounds per broker (default: 3)")
+    add("--round-s", type=float, default=2, metavar="S", help="length of a round (default: 2)")
+    add("--jvm-warm-up-s", type=float, default=120, metavar="S", help="0 skips it (default: 120)")
+    add("--wheel", type=Path, metavar="FILE", help="measure this wheel instead of building one")
+    add("--data", type=Path, metavar="DIR", help="where brokers store data (default: the cache)")
+    options = parser.parse_args()
+    if options.rounds < 1 or not 0.01 <= options.round_s < math.inf:
+        parser.error(f"need at least 1 round of at least 0.01 s, got {options.rounds} of {options.round_s} s")
+    if options.wheel and not options.wheel.is_file():
+        parser.error(f"--wheel must be a file, got {options.wheel.absolute()}")
+    if options.data and not options.data.is_dir():
+        parser.error(f"--data must be an existing directory, got {options.data.absolute()}")
+    options.peers = [name for name in options.peers if set(PEERS[name].workloads) & set(options.workloads)]
+    if not options.peers:
+        parser.error(f"the chosen peers run none of these workloads: {', '.join(options.workloads)}")
+    return options
+
+
+@contextmanager
+def started(
+    start: Callable[[Processes, int], brokers.Cluster], nodes: int, folder: Path
+) -> Iterator[tuple[brokers.Cluster, table.Startup]]:
+    with Processes(folder) as processes:
+        cluster = start(processes, nodes)
+        elapsed_s = time.perf_counter() - processes.first_spawn_s
+        time.sleep(SETTLE_S)
+        yield cluster, table.Startup(elapsed_s, processes.memory_bytes() / nodes)
+
+
+def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -> tuple[list[str], str]:
+    """Return the workload rows and the startup row for one peer and cluster size."""
+    print(f"starting Plait and {peer.title} on {nodes} node(s)", file=sys.stderr)
+    with (
+        tempfile.TemporaryDirectory(prefix="data-", dir=(options.data or install.cache()).resolve()) as folder,
+        started(partial(brokers.plait, python=python), nodes, Path(folder, "plait")) as (ours, our_startup),
+        started(peer.start, nodes, Path(folder, "peer")) as (theirs, their_startup),
+    ):
+        if peer.on_jvm and options.jvm_warm_up_s > 0:
+            print(f"warming up the JVM for {options.jvm_warm_up_s:g} s", file=sys.stderr)
+            topics = math.ceil(options.jvm_warm_up_s / WARM_UP_TOPIC_S)
+            for _ in range(topics):
+                with running_load(python, theirs, peer.protocol, WORKLOADS[peer.workloads[0]]) as load:
+                    load.round(options.jvm_warm_up_s / topics)
+        sides = [(theirs, peer.protocol), *((ours, protocol) for protocol in peer.plait_protocols)]
+        rows = []
+        for workload in (WORKLOADS[name] for name in peer.workloads if name in options.workloads):
+            baseline, *results = measure(python, sides, workload, options.rounds, options.round_s)
+            for protocol, result in zip(peer.plait_protocols, results, strict=True):
+                title = workload.title if protocol == "native" else f"{workload.title} ({protocol})"
+                rows.append(table.workload_row(title, nodes, result, baseline))
+                print(rows[-1], file=sys.stderr)
+    return rows, table.startup_row(peer.title, nodes, our_startup, their_startup)
+
+
+def describe_setup(python: Path, wheel: Path, options: argparse.Namespace) -> str:
+    commit = "" if options.wheel else f" at commit `{install.run('git', 'describe', '--always', '--dirty')}`"
+    clients = ", ".join(install.CLIENTS).replace("==", " ")
+    return (
+        f"`{wheel.name}`{commit}, {install.run(python, '-V')}, {clients}, "
+        f"{len(os.sched_getaffinity(0))} cores. Medians of {options.rounds} rounds of {options.round_s:g} s."
+    )
+
+
+def main() -> None:
+    options = parse_options()
+    base_python = install.base_python()
+    wheel = options.wheel.resolve() if options.wheel else install.wheel(base_python)
+    python = install.venv(base_python, wheel)
+    sections = [describe_setup(python, wheel, options)]
+    startups = [table.startup_header()]
+    for peer in (PEERS[name] for name in options.peers):
+        lines = [table.workload_header(peer.title)]
+        for nodes in options.nodes:
+            rows, startup = compare(python, peer, nodes, options)
+            lines += rows
+            startups.append(startup)
+        sections.append("\n".join(lines))
+    print(*sections, "\n".join(startups), sep="\n\n")
+
+
+if __name__ == "__main__":
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))  # unwinds, which kills the brokers
+    try:
+        main()
+    except CompareFailed as error:
+        sys.exit(f"scripts/compare: {error}")

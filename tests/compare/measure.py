@@ -1,0 +1,96 @@
+"""Runs one workload on several clusters in alternating rounds."""
+
+from __future__ import annotations
+
+import json
+import select
+import statistics
+import subprocess
+import uuid
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import astuple, dataclass
+from pathlib import Path
+
+from tests.compare.brokers import Cluster
+from tests.compare.plan import Workload
+from tests.compare.processes import TIMEOUT_S, Processes
+
+
+@dataclass(frozen=True)
+class Result:
+    rate: float
+    """Messages per second."""
+    p50_s: float | None
+    p99_s: float | None
+    cpu_s: float
+    """Per message, summed over all nodes."""
+    memory_bytes: float
+    """Per node."""
+
+
+class Load:
+    """A running client process; see `load/__main__.py`."""
+
+    def __init__(self, cluster: Cluster, processes: Processes, process: subprocess.Popen[str]) -> None:
+        self._cluster, self._processes, self._process = cluster, processes, process
+        self._reply(TIMEOUT_S)
+
+    def round(self, duration_s: float) -> Result:
+        brokers = self._cluster.processes
+        before_s = brokers.cpu_s()
+        print(duration_s, file=self._process.stdin, flush=True)
+        reply = self._reply(duration_s + TIMEOUT_S)
+        cpu_s = brokers.cpu_s() - before_s
+        return Result(
+            reply["count"] / reply["elapsed_s"],
+            reply.get("p50_s"),
+            reply.get("p99_s"),
+            cpu_s / reply["count"],
+            brokers.memory_bytes() / self._cluster.nodes,
+        )
+
+    def finish(self) -> None:
+        """Let the client delete its queues and topics and exit."""
+        self._process.communicate(timeout=TIMEOUT_S)
+        if self._process.returncode != 0:
+            raise self._processes.failure("the client failed")
+
+    def _reply(self, timeout_s: float):
+        readable, _, _ = select.select([self._process.stdout], [], [], timeout_s)
+        if not readable or not (line := self._process.stdout.readline()):
+            raise self._processes.failure("the client failed or timed out")
+        return json.loads(line)
+
+
+@contextmanager
+def running_load(python: Path, cluster: Cluster, protocol: str, workload: Workload) -> Iterator[Load]:
+    name = f"{workload.kind}-{uuid.uuid4().hex[:8]}"
+    job = {"protocol": protocol, "port": cluster.ports[protocol], "nodes": cluster.nodes, "name": name}
+    argument = json.dumps(job | {"kind": workload.kind, "options": workload.options})
+    with Processes(cluster.processes.folder / f"{protocol}-{name}") as processes:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        process = processes.spawn(python, "-m", "load", argument, cwd=Path(__file__).parent, **pipes)
+        load = Load(cluster, processes, process)
+        queues = workload.options.get("queues", 1)
+        cluster.processes.wait_until(lambda: cluster.has_replicas(queues), f"{queues} replicas on every node")
+        yield load
+        load.finish()
+
+
+def measure(
+    python: Path, sides: Sequence[tuple[Cluster, str]], workload: Workload, rounds: int, round_s: float
+) -> list[Result]:
+    """Return the medians for each cluster and protocol in `sides`, after one warm-up round."""
+    with ExitStack() as stack:
+        loads = [stack.enter_context(running_load(python, *side, workload)) for side in sides]
+        results = {load: [] for load in loads}
+        for number in range(1 + rounds):
+            for load in reversed(loads) if number % 2 else loads:
+                results[load].append(load.round(round_s))
+    return [_medians(each[1:]) for each in results.values()]
+
+
+def _medians(results: list[Result]) -> Result:
+    columns = zip(*map(astuple, results), strict=True)
+    return Result(*(None if None in column else statistics.median(column) for column in columns))

@@ -1,0 +1,102 @@
+"""Starts a group of processes, measures their CPU time and memory, and kills them. Linux only."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from plait.bench.harness.broker_process import memory_bytes
+
+TIMEOUT_S = 180.0
+POLL_S = 0.005
+CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
+LOG_TAIL_CHARACTERS = 3_000
+
+
+class CompareFailed(Exception):
+    """An installation, broker or client failed."""
+
+
+def clean_environment() -> dict[str, str]:
+    """Return this process's variables, without those that configure Python or a broker."""
+    dropped = ("PLAIT_", "PYTHON", "RABBITMQ_", "ERL_")
+    return {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
+
+
+class Processes:
+    """Child processes that log into `folder` and end with the `with` block, or with this process."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.first_spawn_s = 0.0
+        self._children: list[subprocess.Popen[str]] = []
+        folder.mkdir(parents=True)
+
+    def spawn(self, *command: object, variables: Mapping[str, str] = {}, **options) -> subprocess.Popen[str]:
+        self.first_spawn_s = self.first_spawn_s or time.perf_counter()
+        with (self.folder / f"{len(self._children)}.log").open("w") as log:
+            child = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", *map(str, command)],
+                env=clean_environment() | dict(variables),
+                text=True,
+                start_new_session=True,  # Ctrl-C reaches only this process, which then kills the children
+                **{"cwd": self.folder, "stdin": subprocess.DEVNULL, "stdout": log, "stderr": log} | options,
+            )
+        self._children.append(child)
+        return child
+
+    def wait_until(self, condition: Callable[[], object], what: str) -> None:
+        """Poll `condition`. Raises CompareFailed after a timeout, or if a process exits."""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while not condition():
+            if any(child.poll() is not None for child in self._children):
+                raise self.failure(f"a process exited while waiting for {what}")
+            if time.monotonic() > deadline_s:
+                raise self.failure(f"timed out waiting for {what}")
+            time.sleep(POLL_S)
+
+    def failure(self, cause: str) -> CompareFailed:
+        logs = sorted(self.folder.glob("*.log"))
+        tails = [f"--- {log.name}\n{log.read_text(errors='replace')[-LOG_TAIL_CHARACTERS:]}" for log in logs]
+        return CompareFailed("\n".join([f"{self.folder.name}: {cause}", *tails]))
+
+    def cpu_s(self) -> float:
+        """Return the user and system time of all threads and descendants, including those that have exited."""
+        total_s = 0.0
+        for pid, stat in self._tree().items():
+            with suppress(OSError):  # it has just exited
+                # The clock of clock_getcpuclockid(3). It counts nanoseconds; /proc counts 10 ms ticks.
+                total_s += time.clock_gettime(~pid << 3 | 2)
+                total_s += (int(stat[13]) + int(stat[14])) / CLOCK_TICKS  # cutime and cstime
+        return total_s
+
+    def memory_bytes(self) -> int:
+        total = 0
+        for pid in self._tree():
+            with suppress(OSError):  # it has just exited
+                total += memory_bytes(pid)
+        return total
+
+    def _tree(self) -> dict[int, list[str]]:
+        """Map the children and their descendants to the fields of /proc/PID/stat that follow the name."""
+        stats = {}
+        for path in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # it has just exited
+                stats[int(path.name)] = (path / "stat").read_text(errors="replace").rpartition(")")[2].split()
+        pids = [child.pid for child in self._children]
+        for parent in pids:
+            pids.extend(pid for pid, stat in stats.items() if int(stat[1]) == parent)
+        return {pid: stats[pid] for pid in pids if pid in stats}
+
+    def __enter__(self) -> Processes:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for child in self._children:
+            child.kill()  # Erlang's helper processes exit when their pipes close
+        for child in self._children:
+            child.wait()

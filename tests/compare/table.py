@@ -1,0 +1,66 @@
+"""Formats results as Markdown. Cells with two figures give Plait's first."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from tests.compare.measure import Result
+
+
+@dataclass(frozen=True)
+class Startup:
+    elapsed_s: float
+    idle_bytes: float
+    """Per node."""
+
+
+def workload_header(peer: str) -> str:
+    figures = ("Messages/s", "Rate ratio", "p50, ms", "p99, ms", "CPU per message, µs", "CPU ratio", "MB per node")
+    return _header(f"Plait / {peer}", "Nodes", *figures)
+
+
+def workload_row(title: str, nodes: int, plait: Result, peer: Result) -> str:
+    return _row(
+        title,
+        str(nodes),
+        _pair(plait.rate, peer.rate),
+        f"**{plait.rate / peer.rate:.2f}**",
+        _pair(plait.p50_s, peer.p50_s, 1e3),
+        _pair(plait.p99_s, peer.p99_s, 1e3),
+        _pair(plait.cpu_s, peer.cpu_s, 1e6),
+        f"{plait.cpu_s / peer.cpu_s:.2f}",
+        _pair(plait.memory_bytes, peer.memory_bytes, 1e-6),
+    )
+
+
+def startup_header() -> str:
+    return _header("Empty cluster", "Nodes", "Start time, s", "Ratio", "Idle MB per node", "Ratio")
+
+
+def startup_row(title: str, nodes: int, plait: Startup, peer: Startup) -> str:
+    return _row(
+        f"Plait / {title}",
+        str(nodes),
+        _pair(plait.elapsed_s, peer.elapsed_s),
+        f"{plait.elapsed_s / peer.elapsed_s:.2f}",
+        _pair(plait.idle_bytes, peer.idle_bytes, 1e-6),
+        f"{plait.idle_bytes / peer.idle_bytes:.2f}",
+    )
+
+
+def _pair(plait: float | None, peer: float | None, scale: float = 1) -> str:
+    if plait is None or peer is None:
+        return "-"
+    return f"{_number(plait * scale)} / {_number(peer * scale)}"
+
+
+def _number(value: float) -> str:
+    return f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
+
+
+def _header(*titles: str) -> str:
+    return f"{_row(*titles)}\n|-|{'-:|' * (len(titles) - 1)}"
+
+
+def _row(*cells: str) -> str:
+    return f"| {' | '.join(cells)} |"

@@ -1,0 +1,50 @@
+"""The Plait side of scripts/compare, and its process accounting."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.compare import brokers, table
+from tests.compare.measure import Result, measure
+from tests.compare.plan import WORKLOADS
+from tests.compare.processes import Processes
+
+pytestmark = pytest.mark.verify
+PYTHON = Path(sys.executable)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Processes(tmp_path_factory.mktemp("compare") / "plait") as processes:
+        yield brokers.plait(processes, 3, PYTHON)
+
+
+@pytest.mark.parametrize("name", ["single", "ack", "batched-100"])
+def test_workload_runs_on_plait(cluster, name):
+    (result,) = measure(PYTHON, [(cluster, "native")], WORKLOADS[name], rounds=1, round_s=0.1)
+    assert min(result.rate, result.cpu_s, result.memory_bytes) > 0
+    if name.startswith("batched"):
+        assert result.p50_s is None
+    else:
+        assert 0 < result.p50_s <= result.p99_s
+
+
+def test_cpu_time_includes_grandchildren(tmp_path):
+    spin = "import time\nwhile time.process_time() < 0.3: pass\nprint(flush=True)\ninput()"
+    with Processes(tmp_path / "shell") as processes:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        shell = processes.spawn("sh", "-c", '"$0" -c "$1"; true', PYTHON, spin, **pipes)
+        shell.stdout.readline()
+        assert processes.cpu_s() >= 0.3
+        shell.communicate("\n")
+
+
+def test_row_gives_plait_first_and_its_ratio_to_the_peer():
+    row = table.workload_row(
+        "One", 3, Result(3000, 0.0005, 0.002, 1e-4, 4e7), Result(2000, 0.001, 0.02, 4e-4, 12e7)
+    )
+    assert row == "| One | 3 | 3,000 / 2,000 | **1.50** | 0.50 / 1.0 | 2.0 / 20 | 100 / 400 | 0.25 | 40 / 120 |"
