@@ -221,11 +221,13 @@ class Replicas:
     def store(self, group_id: int, publish: Publish) -> None:
         """Validate a batch and post it to the local partition, preserving each client's publish order."""
         partition = self._by_group.get(group_id)
-        check = partition.publishes.validator(publish) if self.leads(group_id) and partition else None
+        validator, client, check = self._context.validator, (group_id, publish.client), None
+        if partition is not None and partition.failure is None:
+            check = partition.publishes.validator(publish, queued=validator.has_queued(client))
         if partition is None or check is None:
             post(self, group_id, publish, publish.promise)
             return
-        validated = self._context.validator.validate((group_id, publish.client), len(publish.batch), 0, check)
+        validated = validator.validate(client, len(publish.batch), 0, check)
         validated.then(partial(self._on_validated, group_id, partition.group.term, publish))
 
     def _on_validated(

@@ -44,11 +44,12 @@ class InFlight:
     def blocks(self, size_bytes: int) -> Reason | None:
         """Return the limit that blocks a publish of this size, or None if the publish fits."""
         node, limits = self._node, self._limits
-        cap = node.effective_limit(limits.in_flight_bytes)
-        if self.charged_bytes + min(size_bytes, cap) > cap or len(self._permits) >= limits.in_flight_publishes:
+        if len(self._permits) >= limits.in_flight_publishes or (
+            self.charged_bytes and self.charged_bytes + size_bytes > node.effective_limit(limits.in_flight_bytes)
+        ):
             return "in_flight"
-        node_cap = node.effective_limit(node.in_flight_bytes_max)
-        if node.in_flight_bytes + min(size_bytes, node_cap) > node_cap:
+        node_bytes = node.in_flight_bytes
+        if node_bytes and node_bytes + size_bytes > node.effective_limit(node.in_flight_bytes_max):
             return "node_in_flight"
         return None
 

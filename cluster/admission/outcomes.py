@@ -63,7 +63,7 @@ class Permit:
     held: bool = True
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Admit:
     """Propose the publish now, and release the permit when the publish commits or fails."""
 

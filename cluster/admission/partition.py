@@ -302,7 +302,7 @@ class PartitionAdmission:
             debt_ns = self._records_bucket.take(records, now_ns)
         if self._bytes_bucket is not None:
             debt_ns = max(debt_ns, self._bytes_bucket.take(size_bytes, now_ns))
-        throttle_ms = _ceil_ms(debt_ns)
+        throttle_ms = _ceil_ms(debt_ns) if debt_ns else 0
         if evict_records or evict_bytes:
             to_dead_letter = self.limits.overflow == "dead-letter"
             left = self._projected_backlog(backlog)

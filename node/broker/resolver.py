@@ -58,7 +58,7 @@ class NameResolver:
     def retry_if_stale(self, request: Callable[[], Promise[T]]) -> Promise[T]:
         """Call `request`. If a name is unknown, bring the local catalogue up to date and call it once more."""
         promise = request()
-        if isinstance(promise.error, TopicMissing | SubscriptionMissing):
+        if isinstance(promise.error, (TopicMissing, SubscriptionMissing)):
             caller: Promise[None] = Promise()
             retried = spawn_request(self._tasks, "retry", self._retry(request, caller))
             retried.when_abandoned(caller.abandon)

@@ -88,6 +88,8 @@ def _split_command(
     if command[0] not in SETTLE_COMMANDS:
         return ((_cost_of(command, costs), (command, waiter)),)
     kind, subscription, items, *more = command
+    if len(items) == 1 and (cost := costs(subscription, items[0][1], items[0][2])) <= ENTRY_RANGES_MAX:
+        return ((max(1, cost), (command, waiter)),)
     if any(costs(subscription, first, last) > ENTRY_RANGES_MAX for _, first, last in items):
         items = [each for item in _merge_items(items) for each in cut(subscription, item, ENTRY_RANGES_MAX)]
         command = [kind, subscription, items, *more]
@@ -117,7 +119,7 @@ def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
 def _cost_of(command: list[Any], costs: Costs) -> int:
     match command:
         case [Command.LEASE | Command.MAKE_DURABLE, subscription, _, _, ranges, *_]:
-            return max(1, sum(costs(subscription, first, last) for first, last in ranges))
+            return max(1, sum([costs(subscription, first, last) for first, last in ranges]))
         case [Command.ACK_IN_TRANSACTION, _, _, subscription, items]:
             # Never split, because it must be atomic.
             return max(1, sum(costs(subscription, first, last) for _, first, last in items))

@@ -88,7 +88,7 @@ class Dispatcher:
         """Called when leasing can resume after it was paused for disk reads to catch up."""
         self._behind = False
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
-        self._ranges_left = 0  # the remaining work budget of this turn
+        self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}
         self.now_ms = 0
@@ -98,7 +98,10 @@ class Dispatcher:
         self.redelivered_records = 0
 
     def __bool__(self) -> bool:
-        return any(pool.consumers for pool in self._pools.values())
+        for pool in self._pools.values():  # noqa: SIM110  # a generator is several times slower
+            if pool.consumers:
+                return True
+        return False
 
     def add(
         self,
@@ -300,8 +303,10 @@ class Dispatcher:
                 continue
             given = False
             while left > 0 and (ranges := pool.selector.choose(left, proposed_next, self._ranges_left)):
-                self._ranges_left -= sum(pool.shared.cost(*each) for each in ranges)
-                records = sum(last - first + 1 for first, last in ranges)
+                records = 0
+                for first, last in ranges:
+                    self._ranges_left -= pool.shared.cost(first, last)
+                    records += last - first + 1
                 left, available = left - records, available - records
                 consumer.reserved += records
                 grants.append(Grant(consumer, ranges, records))
@@ -395,7 +400,8 @@ class Dispatcher:
         while self._pending and (delivery := self._pending[0]).consumer_id == consumer.consumer_id:
             alone_ms = self._isolation_ms(consumer, delivery.first)
             runs, delivery.first = self._source.runs(delivery.first, delivery.last)
-            ready.extend(LeasedRun(delivery.lease_id, delivery.deliveries, run, alone_ms) for run in runs)
+            for run in runs:
+                ready.append(LeasedRun(delivery.lease_id, delivery.deliveries, run, alone_ms))
             if delivery.first <= delivery.last:
                 return False
             self._pending.popleft()

@@ -35,9 +35,11 @@ class LeaseSelector:
         """Return how many records below `next_offset` can be selected now."""
         shared = self._shared
         next_offset = min(next_offset, shared.window.filtered_until)
-        reserved = sum(last - first + 1 for first, last in shared.window.reserved.ranges_from(shared.window.end))
-        undelivered = max(0, next_offset - shared.window.end - reserved)
-        return shared.window.ready.count + min(undelivered, self._capacity())
+        undelivered = next_offset - shared.window.end
+        if undelivered > 0:
+            for first, last in shared.window.reserved.ranges_from(shared.window.end):
+                undelivered -= last - first + 1
+        return shared.window.ready.count + (min(undelivered, self._capacity()) if undelivered > 0 else 0)
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.

@@ -160,7 +160,7 @@ class SoftLeases:
             if command[0] != Command.LEASE:
                 self._others += 1
                 commands[at] = command, partial(self._on_applied, waiter)
-        leases = sorted(lease_id for lease_id in self._held if lease_id <= last)
+        leases = sorted(lease_id for lease_id in self._held if lease_id <= last) if self._held else None
         if not leases:
             return commands
         acks = [each for each in commands if each[0][0] == Command.ACK_SOFT]

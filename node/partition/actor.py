@@ -327,10 +327,13 @@ class Partition(Actor):
         if not self._scheduled:
             self.post(Poll())
 
-    def advance_alarm(self, deadlines_ns: Iterable[int | None], not_before_ns: int = 0) -> None:
+    def advance_alarm(self, deadlines_ns: Sequence[int | None], not_before_ns: int = 0) -> None:
         """Set the partition's timer to the earliest deadline, unless it is already set to fire sooner."""
-        earliest = min((deadline for deadline in deadlines_ns if deadline is not None), default=None)
-        if earliest is not None and (self.alarm_ns is None or earliest < self.alarm_ns):
+        earliest = self.alarm_ns
+        for deadline in deadlines_ns:
+            if deadline is not None and (earliest is None or deadline < earliest):
+                earliest = deadline
+        if earliest is not None and earliest != self.alarm_ns:
             self.host.alarm(max(earliest, not_before_ns), self, Alarm())
 
     def _follower_housekeeping(self, now_ns: int) -> None:

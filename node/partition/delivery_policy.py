@@ -12,6 +12,7 @@ from cluster.admission.rates import TokenBucket
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.delivery.lease_owners import is_connection
 from node.dispatch.command_chunks import QueuedCommand
+from node.dispatch.consumer import Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.soft_leases import SoftLease
 from node.partition.publish import PublishHandler
@@ -65,23 +66,17 @@ class DeliveryPolicy:
         softly = self.soft and dispatcher.soft.is_open
         next_offset = state.next_offset if softly else publishes.leasable_next
         grants = dispatcher.choose(next_offset, state.mean_record_bytes(), allowance, single=self.single)
-        self.charge(sum(grant.records for grant in grants))
-        chosen = [
-            SoftLease(
-                grant,
-                state.shared[grant.consumer.subscription],
-                grant.consumer.lease_ms or settings.lease_ms,
-                publishes.log_time_ms,
-                grant.records,
-            )
-            for grant in grants
-        ]
-        commands, soft = [], []
-        for lease in chosen:
-            if softly and is_connection(lease.grant.consumer.consumer_id):  # a receipt must survive this leader
-                soft.append(lease)
+        commands, soft, records = [], [], 0
+        for grant in grants:
+            consumer = grant.consumer
+            lease_ms = consumer.lease_ms or settings.lease_ms
+            records += grant.records
+            if softly and is_connection(consumer.consumer_id):  # a receipt must survive this leader
+                shared = state.shared[consumer.subscription]
+                soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
-                commands.append(_lease_command(dispatcher, lease))
+                commands.append(_lease_command(dispatcher, grant, lease_ms))
+        self.charge(records)
         return commands, soft
 
     def deliver_soft_leases(self, dispatcher: Dispatcher, check_id: int, *, leads: bool) -> list[QueuedCommand]:
@@ -96,7 +91,7 @@ class DeliveryPolicy:
             elif leads and dispatcher.soft.begin(lease):
                 dispatcher.on_soft_leased(lease.grant)
             else:
-                commands.append(_lease_command(dispatcher, lease))
+                commands.append(_lease_command(dispatcher, lease.grant, lease.lease_ms))
         return commands
 
     def charge(self, records: int) -> None:
@@ -105,7 +100,7 @@ class DeliveryPolicy:
             self._bucket.take(records, self._clock.monotonic_ns())
 
 
-def _lease_command(dispatcher: Dispatcher, lease: SoftLease) -> QueuedCommand:
-    consumer, ranges = lease.grant.consumer, lease.grant.ranges
-    command = [Command.LEASE, consumer.subscription, consumer.consumer_id, lease.lease_ms, ranges]
-    return command, partial(dispatcher.on_lease_result, lease.grant)
+def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:
+    consumer = grant.consumer
+    command = [Command.LEASE.value, consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges]
+    return command, partial(dispatcher.on_lease_result, grant)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -73,7 +73,7 @@ class LeaderReplica(Protocol):
     def read_index(self) -> Promise[int]: ...
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None: ...
     def schedule_turn(self) -> None: ...
-    def advance_alarm(self, deadlines_ns: Iterable[int | None], not_before_ns: int = 0) -> None: ...
+    def advance_alarm(self, deadlines_ns: Sequence[int | None], not_before_ns: int = 0) -> None: ...
 
 
 class PartitionLeader:
@@ -138,9 +138,9 @@ class PartitionLeader:
         for message in messages:
             self._handle_message(message, now_ns)
         self._receives.offer_credit()
-        self._grant()
+        has_more = self._grant()
         self._receives.respond(self._publishes.log_time_ms)
-        if self.proposals.flush(self._replica.group) and self._dispatcher.budget_exhausted:
+        if self.proposals.flush(self._replica.group) and has_more:
             self._replica.schedule_turn()
         self.set_alarm(now_ns)
 
@@ -166,6 +166,8 @@ class PartitionLeader:
                 self._publishes.offer(message, now_ns)
             case Submit():
                 self._submit(message)
+            case Poll():
+                self._dispatcher.resume()
             case Fetch():
                 if self._fetches.can_skip_read_index(message):
                     self._fetches.fetch(message, now_ns)
@@ -202,8 +204,6 @@ class PartitionLeader:
             case DeadLettered():
                 command = [Command.DEAD_LETTERED, QUEUE_SUBSCRIPTION, *message.moved]
                 self.proposals.add(command, message.promise.complete)
-            case Poll():
-                self._dispatcher.resume()
 
     def _submit(self, message: Submit) -> None:
         try:
@@ -306,7 +306,8 @@ class PartitionLeader:
         ]
         self.proposals.add([Command.CLAIM, subscription, name, *arguments, counts], on_claimed)
 
-    def _grant(self) -> None:
+    def _grant(self) -> bool:
+        """Lease records to consumers. Return whether the work limit was reached, so more may be available."""
         self._dispatcher.report_timeouts(enabled=self._context.features() >= ACCOUNTING_FEATURE)
         leases, soft_leases = self._policy.grant(
             self._dispatcher, self._publishes, self._state, self._replica.topic.settings
@@ -316,6 +317,7 @@ class PartitionLeader:
             self._replica.read_index().then(
                 partial(self._on_leadership_confirmed, self._dispatcher.soft.add_unconfirmed(soft_leases))
             )
+        return bool(leases or soft_leases) and self._dispatcher.budget_exhausted
 
     def _on_leadership_confirmed(self, confirmation: int, done: Promise[int]) -> None:
         self.proposals.commands += self._policy.deliver_soft_leases(
@@ -350,18 +352,25 @@ class PartitionLeader:
             self._fetches.next_deadline_ns,
             self._replica.admission.next_deadline_ns(),
             self._next_housekeeping_ns(),
-            self._policy.next_ns if self._dispatcher else None,
+            self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
         ]
-        log_times = [self._lifecycle.next_ms(), self._dispatcher.soft.due_ms, self._dispatcher.retry_ms]
-        log_times += [*self._expiry.deadlines_ms(), self._receives.next_ms]
-        clock = self._replica.log_clock
-        deadlines += [clock.monotonic_ns_at(due_ms) + NS_PER_MS for due_ms in log_times if due_ms is not None]
+        for due_ms in (
+            self._lifecycle.next_ms(),
+            self._dispatcher.soft.due_ms,
+            self._dispatcher.retry_ms,
+            self._receives.next_ms,
+            *self._expiry.deadlines_ms(),
+        ):
+            if due_ms is not None:
+                deadlines.append(self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS)
         self._replica.advance_alarm(deadlines, now_ns)
 
     def _next_housekeeping_ns(self) -> int | None:
         """Return when log space reclamation, a retention check or compaction is next due, or None."""
         if self._retention.release_pending:
             return self._retention.next_release_ns
+        if self._state.is_queue:
+            return None
         due_ms = self._state.retention_due_ms(self._replica.topic.settings)
         due_ns = (
             None

@@ -69,7 +69,7 @@ class ProposalQueue:
             proposals.append(proposal)
             waiters.append([partial(self._on_published, publish)])
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
-        for chunk in pack_entries(ordered, self._state.cost, self._state.split_item):
+        for chunk in pack_entries(ordered, self._state.cost, self._state.split_item) if ordered else ():
             commands = [command for command, _ in chunk]
             payload = encode_commands(publishes.log_time_ms, commands, self._context.features())
             proposals.append(Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload))

@@ -19,13 +19,19 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
 from node.records.decompress import DECODED_BYTES_MAX
-from node.records.delivery_options import OptionRun, option_runs_of, parse_options, resolve_attributes
+from node.records.delivery_options import (
+    OptionRun,
+    has_no_options,
+    option_runs_of,
+    parse_options,
+    resolve_attributes,
+)
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
-from node.state.forward_dedup import NO_FORWARD_ID, Forgotten, ForwardId, Stored
+from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.state.producers import Duplicate, InFlight, SpeculativeProducers
+from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned
 from plait.wire.errors import BadRequest, Closed, OutcomeUnknown, Overloaded, PlaitError
 from replication.machine.interface import Proposal
@@ -49,7 +55,7 @@ OUTBOX_RETRY_MS = 500
 """Retry delay suggested when a queue has too many pending dead letters."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Published:
     """The result of a publish that a majority of replicas has synced."""
 
@@ -168,12 +174,16 @@ class PublishHandler:
             if publish.origin != NO_FORWARD_ID:
                 self._by_forward_id[publish.origin] = publish
 
-    def validator(self, publish: Publish) -> Callable[[int], list[OptionRun] | None] | None:
+    def validator(self, publish: Publish, *, queued: bool) -> Callable[[int], list[OptionRun] | None] | None:
         """Return the potentially slow check to run before `offer`, or None if the batch needs none.
 
-        The caller stores the check's result in `publish.header_options`.
+        The caller stores the check's result in `publish.header_options`. `queued` says that earlier batches of the
+        client are still being checked, which this one must not overtake.
         """
         if self.settings is not None:
+            if not queued and has_no_options(publish.batch, publish.header):
+                publish.header_options = []
+                return None
             return partial(parse_options, publish.batch, publish.header)
         if self.needs_keys and publish.header.producer_id < OUTBOX_PRODUCERS:
             return partial(_require_keys, publish.batch, publish.header)
@@ -251,10 +261,12 @@ class PublishHandler:
             first.retries.append((publish.promise, False))
             return True
         found = self._state.forward_dedup.find(origin)
+        if found is None:
+            return False
         if isinstance(found, Stored):
             stored = Published(self._partition, found.base_offset, found.log_time_ms, 0, False)
             publish.promise.resolve(stored)
-        elif isinstance(found, Forgotten):
+        else:
             publish.promise.reject(
                 OutcomeUnknown(
                     f"a forwarded publish was retried too late for {self._name} to know whether the "
@@ -263,22 +275,22 @@ class PublishHandler:
                     forgotten=True,
                 )
             )
-        return found is not None
+        return True
 
     def _handle_duplicate(self, publish: Publish) -> bool:
         header = publish.header
         if header.producer_id < 0:
             return False
         found = self._producers.find(header)
+        if found is None:
+            return False
         if isinstance(found, Duplicate):
             publish.promise.resolve(
                 Published(self._partition, found.base_offset, self._state.log_time_ms, 0, True)
             )
-            return True
-        if isinstance(found, InFlight):
+        else:
             self._in_flight[found.key].retries.append((publish.promise, True))
-            return True
-        return False
+        return True
 
     def _release_permit(self, publish: Publish, now_ns: int) -> None:
         """Free the in-flight capacity that the publish reserved. Waiting publishes get it at the next `tick`."""
@@ -287,9 +299,11 @@ class PublishHandler:
 
     def _resume_waiting(self, results: list[WaitResult], now_ns: int) -> None:
         for result in results:
-            self._decide(self._waiting.pop(result.ticket), result.outcome, now_ns)
+            self._decide(self._waiting.pop(result.ticket), result.outcome, now_ns, waited=True)
 
-    def _decide(self, publish: Publish, outcome: Admit | Evict | Refuse, now_ns: int) -> None:
+    def _decide(
+        self, publish: Publish, outcome: Admit | Evict | Refuse, now_ns: int, *, waited: bool = False
+    ) -> None:
         if isinstance(outcome, Refuse):
             self._reject(publish, outcome.error(self._name, self._partition))
             return
@@ -298,18 +312,18 @@ class PublishHandler:
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
             return
-        if not self._begin_sequence(publish):
+        if not self._begin_sequence(publish, waited):
             self._release_permit(publish, now_ns)
             return
         if isinstance(outcome, Evict):
             self.evict(outcome)
         self._propose(publish)
 
-    def _begin_sequence(self, publish: Publish) -> bool:
+    def _begin_sequence(self, publish: Publish, waited: bool) -> bool:
         """Register the batch's producer sequence. If it is a duplicate or invalid, handle it and return False."""
         if publish.header.producer_id < 0:
             return True
-        if self._handle_duplicate(publish):  # the original was admitted while this retry waited
+        if waited and self._handle_duplicate(publish):  # the original was admitted in the meantime
             self._forget(publish)
             for retry, _ in publish.retries:
                 publish.promise.then(retry.complete_from)
@@ -418,8 +432,9 @@ class PublishHandler:
             promise.reject(error)
 
     def _forget(self, publish: Publish) -> None:
-        if publish.header.producer_id >= 0 and self._in_flight.get(_key(publish.header)) is publish:
-            del self._in_flight[_key(publish.header)]
+        key = _key(publish.header)
+        if self._in_flight.get(key) is publish:
+            del self._in_flight[key]
         if self._by_forward_id.get(publish.origin) is publish:
             del self._by_forward_id[publish.origin]
 

@@ -165,6 +165,9 @@ class ReceiveHandler:
 
     def respond(self, now_ms: int) -> None:
         """Complete the requests that have their records or have timed out. Call this after assigning records."""
+        if not self._waiting:
+            self.next_ms = None
+            return
         due: list[int] = []
         woken: Counter[str] = Counter()
         for owner, waiting in list(self._waiting.items()):

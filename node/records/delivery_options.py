@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
-from node.records.decompress import DECODED_BYTES_MAX
+from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.batch import BatchHeader, as_bytes, decompress_body, header_runs, read_headers
 from plait.wire.delivery import PREFIX, Delivery, read_delivery
 from plait.wire.errors import BadRequest
@@ -45,6 +45,11 @@ def option_runs_of(
     found = parse_options(batch, header, DECODED_BYTES_MAX) if parsed is None else parsed
     timed = settings.delay_ms or settings.message_ttl_ms is not None
     return found or ([OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if timed else [])
+
+
+def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
+    """Return True if a batch is uncompressed and a quick search shows that it has no delivery options."""
+    return len(batch) <= INLINE_BYTES_MAX and header.compression == "none" and PREFIX not in as_bytes(batch)
 
 
 def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) -> list[OptionRun] | None:

@@ -11,9 +11,10 @@ which the checksum does not cover (Kafka protocol guide, "Record Batch").
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 from struct import Struct
-from typing import Any, NamedTuple
+from typing import Any
 
 import cbor2
 
@@ -216,7 +217,8 @@ COMMANDS_SINCE: dict[int, int] = {
 """The feature level that the cluster needs before each command may be written (cluster/model/features.py)."""
 
 
-class Envelope(NamedTuple):
+@dataclass(slots=True)
+class Envelope:
     """The header that the leader writes before a batch in its log entry."""
 
     version: int

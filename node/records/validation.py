@@ -68,6 +68,10 @@ class BatchValidator:
         self._queues: dict[Hashable, deque[_Job]] = {}  # non-empty queues by client
         self._waiting_bytes = 0
 
+    def has_queued(self, client: Hashable) -> bool:
+        """Return whether any of a client's batches are still being checked."""
+        return client in self._queues
+
     def validate(
         self, client: Hashable, size_bytes: int, records: int, work: Callable[[int], T | None]
     ) -> Promise[T]:

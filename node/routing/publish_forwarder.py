@@ -55,6 +55,7 @@ class PendingPublish:
     """A publish that has not been acknowledged or rejected yet."""
 
     batch: Buffer
+    size_bytes: int
     header: BatchHeader
     client: str
     arrived_ns: int
@@ -66,10 +67,6 @@ class PendingPublish:
     """The attempt in flight, if any."""
     maybe_stored: bool = False
     """Whether an earlier attempt ended with an unknown outcome."""
-
-    @property
-    def size_bytes(self) -> int:
-        return len(self.batch)
 
     def wait_left_ms(self, now_ns: int) -> int:
         """Return how much longer backpressure may hold the publish back before it is rejected."""
@@ -302,8 +299,7 @@ class PublishQueue(Actor):
         window = forwarder.window(self._target)
         window.sent(pending.size_bytes)
         response = forwarder.peers.call(self._target, CHANNEL, head, [pending.batch], max(left_ms, SEARCH_MS))
-        response.then(lambda _: window.completed(pending.size_bytes))
-        response.then(partial(_complete_attempt, attempt))
+        response.then(partial(_complete_attempt, window, pending.size_bytes, attempt))
 
     def _on_result(self, pending: PendingPublish, attempt: Promise[Published]) -> None:
         if pending.attempt is not attempt:
@@ -328,7 +324,8 @@ class PublishQueue(Actor):
             self._requeue(pending, error)
         if self._draining and not self._in_flight:
             self._reset_target()
-        self._pump()
+        if self._waiting:
+            self._pump()
 
     @property
     def _in_flight(self) -> int:
@@ -482,7 +479,7 @@ class PublishForwarder:
             if self.is_deleted(group):  # deleted while the batch was being validated
                 return rejected(NotFound(f"{name} was deleted; the batch was not stored"))
             queue = self._queues[group] = PublishQueue(self, group, name)
-        pending = PendingPublish(batch, header, client, self.now_ns(), wait_ms)
+        pending = PendingPublish(batch, len(batch), header, client, self.now_ns(), wait_ms)
         queue.enqueue(pending)
         return pending.promise
 
@@ -526,7 +523,10 @@ def _disconnected_error() -> Closed:
     return Closed("the client disconnected; its publish may or may not be stored")
 
 
-def _complete_attempt(attempt: Promise[Published], done: Promise[ReceivedResponse]) -> None:
+def _complete_attempt(
+    window: PeerWindow, size_bytes: int, attempt: Promise[Published], done: Promise[ReceivedResponse]
+) -> None:
+    window.completed(size_bytes)
     if done.error is not None:
         attempt.reject(done.error)
     else:

@@ -39,7 +39,7 @@ def remote_client_id(node: int, incarnation: int, client: str) -> str:
     return f"node {node}.{incarnation}/{client}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _ForwardedPublish:
     """A publish from another node, with the ordered sequence it belongs to and the Raft term it expects."""
 
@@ -117,7 +117,8 @@ class RpcServer:
             payload, read_header(payload), owner, (incarnation, request), via_node=node, wait_ms=wait_ms
         )
         forwarded = _ForwardedPublish((incarnation, number), term, publish)
-        stream = self._streams.setdefault(node, {}).setdefault(group, ReorderBuffer())
+        streams = self._streams.setdefault(node, {})
+        stream = streams.get(group) or streams.setdefault(group, ReorderBuffer())
         for dropped in stream.begin(forwarded.stream):
             dropped.publish.promise.reject(_out_of_order_error())
         if not stream.accepts(forwarded.stream, sequence):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 from replication.machine.interface import NewerVersion
 
@@ -41,7 +41,8 @@ def incarnation_of(node: int, start: int) -> int:
     return node << NODE_BITS | start
 
 
-class Stored(NamedTuple):
+@dataclass(slots=True)
+class Stored:
     """The result of a forwarded publish that was applied."""
 
     base_offset: int
@@ -95,12 +96,16 @@ class ForwardDedupTable:
                 self._senders.popitem(last=False)
         else:
             self._senders.move_to_end(incarnation)
-        sender.last_active_ms = log_time_ms
-        if request > sender.highest:
+        if request == sender.highest + 1:
+            sender.highest = request
+            sender.results.pop(request - FORWARD_WINDOW, None)
+        elif request > sender.highest:
             self._advance_window(sender, request)
         if request > sender.highest - FORWARD_WINDOW:
             sender.results[request] = Stored(base_offset, log_time_ms)
-        self._expire(log_time_ms)
+        sender.last_active_ms = log_time_ms
+        if len(self._senders) > 1:
+            self._expire(log_time_ms)
 
     def snapshot(self) -> list[Any]:
         """Encode each sender's recent results for a snapshot, least recently active sender first."""
@@ -111,7 +116,11 @@ class ForwardDedupTable:
                     incarnation,
                     sender.highest,
                     sender.last_active_ms,
-                    *(item for request in sorted(sender.results) for item in (request, *sender.results[request])),
+                    *(
+                        item
+                        for request, stored in sorted(sender.results.items())
+                        for item in (request, stored.base_offset, stored.log_time_ms)
+                    ),
                 ]
                 for incarnation, sender in self._senders.items()
             ],

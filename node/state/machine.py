@@ -269,7 +269,8 @@ class PartitionState:
 
     def _advance_time(self, log_time_ms: int) -> int:
         """Advance the log time to an entry's, never backwards. A replica's own clock never affects the state."""
-        self.log_time_ms = max(self.log_time_ms, log_time_ms)
+        if log_time_ms > self.log_time_ms:
+            self.log_time_ms = log_time_ms
         for shared in self.shared.values():
             shared.history.now_ms = self.log_time_ms
         return self.log_time_ms

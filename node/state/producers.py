@@ -238,12 +238,12 @@ class SpeculativeProducers:
 
     def check(self, header: Sequenced) -> New | Duplicate | InFlight:
         """Classify a batch as new, duplicate or in flight. Raises ProducerFenced or SequenceOutOfOrder."""
-        found = self.find(header)
-        if found is not None:
-            return found
+        self._drop_applied()
         producer_id = header.producer_id
         proposed = self._proposed.get(producer_id)
         if proposed is not None:
+            if (found := self.find(header)) is not None:
+                return found
             known_epoch, _, known_last = proposed[-1]
             check_sequence(producer_id, known_epoch, known_last, header.producer_epoch, header.base_sequence)
             return NEW
@@ -256,7 +256,7 @@ class SpeculativeProducers:
         reported; the producer can safely retry it.
         """
         producer_id = header.producer_id
-        if not isinstance(self.check(header), New):
+        if self.check(header) is not NEW:
             raise OutcomeUnknown(
                 f"producer {producer_id} sent the batch with sequence number {header.base_sequence} "
                 "twice, and the first copy is stored or in flight; this copy was not stored: retry to "

@@ -151,11 +151,11 @@ class TimeIndex:
             (self._bytes, (self._bytes[-1] - self._bytes[0]) // INTERVALS),
             (times, (times[-1] - times_from) // INTERVALS),
         )
-        keep = [0]
-        for point in range(1, len(times) - 1):
-            if any(column[point + 1] - column[keep[-1]] > gap for column, gap in measures):
-                keep.append(point)
-        keep.append(len(times) - 1)
+        keep, point = [0], 0
+        while point < len(times) - 1:  # go to the farthest point within all gaps, or else to the next one
+            beyond = min([bisect_right(column, column[point] + gap) for column, gap in measures])
+            point = max(beyond - 1, point + 1)
+            keep.append(point)
         for column in self._columns():
             column[:] = array("q", [column[point] for point in keep])
 

@@ -130,6 +130,8 @@ def _are_numbers(items: list[Any], width: int, low: int) -> bool:
     """Check rows of integers in bulk, because one request can contain thousands."""
     if not items:
         return True
+    if len(items) == 1 and type(row := items[0]) is list:
+        return len([each for each in row if type(each) is int and low <= each <= I63_MAX]) == len(row) == width
     if set(map(type, items)) != {list} or set(map(len, items)) != {width}:
         return False
     numbers = list(chain.from_iterable(items))
@@ -169,7 +171,8 @@ class Layout(Generic[T]):
                 f"{self.word} has {len(self.checks)} fields ({names}), not {len(values)}; nothing was done"
             )
         checked = []
-        for (name, check), value in zip(self.checks, values, strict=not self.optional):
+        for index, value in enumerate(values):
+            name, check = self.checks[index]
             try:
                 checked.append(check(value))
             except ValueError as error:

@@ -30,6 +30,7 @@ _LENGTHS = Struct(">IH")
 _LENGTH = Struct(">I")
 _SCALARS = frozenset((int, str, bytes, bool, type(None), float))
 _LISTS = frozenset((list, tuple))
+_SHORT_LIST = 10
 _END = b"\x48 the end"
 
 
@@ -81,10 +82,16 @@ def is_plain(value: Any) -> bool:
     """Return whether a value consists only of scalars, lists, tuples and dicts with string keys."""
     kind = type(value)
     if kind is list or kind is tuple:
-        kinds = set(map(type, value))
-        if kinds and kinds <= _LISTS:  # check many short lists in one pass
-            return is_plain(list(chain.from_iterable(value)))
-        return kinds <= _SCALARS or all(map(is_plain, value))
+        if len(value) > _SHORT_LIST:
+            kinds = set(map(type, value))
+            if kinds <= _LISTS:  # check many short lists in one pass
+                return is_plain(list(chain.from_iterable(value)))
+            if kinds <= _SCALARS:
+                return True
+        for item in value:  # noqa: SIM110  # a generator is several times slower
+            if type(item) not in _SCALARS and not is_plain(item):
+                return False
+        return True
     if kind is dict:
         return all(type(key) is str for key in value) and all(map(is_plain, value.values()))
     return kind in _SCALARS
