@@ -180,7 +180,8 @@ class SessionConsumers:
             for chunk in self._chunks(runs):
                 session.counters.deliveries += 1
                 session.write_buffer.append(messages.deliver(tag, partition, chunk))
-            session.counters.records_delivered += sum(leased.run.count for leased in runs)
+            for leased in runs:
+                session.counters.records_delivered += leased.run.count
         except Exception as error:  # this runs in the partition actor, which a gateway bug must not stop
             session.fail(error)
 
@@ -245,27 +246,21 @@ class SessionConsumers:
             raise NotFound(f"there is no consumer with tag {tag} on this connection; nothing was done")
         return consumer
 
-    def _chunks(self, runs: Sequence[Leased]) -> Iterator[Sequence[Leased]]:
+    def _chunks(self, runs: Sequence[Leased]) -> list[list[Leased]]:
         """Group leased records into chunks that each fit in one DELIVER frame."""
         max_bytes = min(DELIVER_BYTES, self._deliver_bytes_max)
-        chunk: list[Leased] = []
+        chunks: list[list[Leased]] = []
         size_bytes = 0
-        for leased in self._split_oversized(runs):
-            length = len(leased.run.body)
-            if chunk and (size_bytes + length > max_bytes or len(chunk) == DELIVER_RUNS_MAX):
-                yield chunk
-                chunk, size_bytes = [], 0
-            chunk.append(leased)
-            size_bytes += length
-        if chunk:
-            yield chunk
-
-    def _split_oversized(self, runs: Sequence[Leased]) -> Iterator[Leased]:
-        for leased in runs:
-            if len(leased.run.body) <= self._deliver_bytes_max:
-                yield leased
-            else:
-                yield from split_run(leased, self._deliver_bytes_max)
+        for whole in runs:
+            fits = len(whole.run.body) <= self._deliver_bytes_max
+            for leased in [whole] if fits else split_run(whole, self._deliver_bytes_max):
+                length = len(leased.run.body)
+                if not chunks or size_bytes + length > max_bytes or len(chunks[-1]) == DELIVER_RUNS_MAX:
+                    chunks.append([])
+                    size_bytes = 0
+                chunks[-1].append(leased)
+                size_bytes += length
+        return chunks
 
 
 def _options(options: dict[str, Any]) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from cluster.catalogue.topics import Topic
@@ -62,7 +63,7 @@ class Publisher:
         batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
-        return self._resolver.retry_if_stale(lambda: self._publish(name, partition, batch, client, wait_ms))
+        return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms))
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Return (node id, client address) of the partition's leader, or (0, "") if it is local or unknown."""
@@ -96,6 +97,10 @@ class Publisher:
             return rejected(checked.error)
         if checked.done:
             return self._offer(topic, partition, batch, header, client, wait_ms)
+        return self._offer_later(checked, partial(self._offer, topic, partition, batch, header, client, wait_ms))
+
+    @staticmethod
+    def _offer_later(checked: Promise[BatchHeader], offer: Callable[[], Promise[Published]]) -> Promise[Published]:
         promise: Promise[Published] = Promise()
 
         def on_validated(checked: Promise[BatchHeader]) -> None:
@@ -104,7 +109,7 @@ class Publisher:
                 return
             if promise.abandoned:  # the client may have retried through another node and sent later batches
                 return
-            published = self._offer(topic, partition, batch, header, client, wait_ms)
+            published = offer()
             published.then(promise.complete_from)
             promise.when_abandoned(published.abandon)
 

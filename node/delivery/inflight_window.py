@@ -150,7 +150,7 @@ class InflightWindow:
     @property
     def free_capacity(self) -> int:
         """How many more undelivered records may be leased before the window is full."""
-        if self.free_range_capacity <= 0:
+        if len(self.states) >= WINDOW_RANGES_MAX and self.free_range_capacity <= 0:
             return 0
         return max(0, WINDOW_RECORDS_MAX - sum(self.counts) + self.counts[HELD] + self.attributes.waiting)
 

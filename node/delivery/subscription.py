@@ -171,7 +171,7 @@ class SharedSubscription:
         granted: list[tuple[int, int, int]] = []
         before: RecordState | None = None
         lease_fields = until_ms, lease_id, consumer, log_time_ms
-        for first, last in normalize((first, last) for first, last in ranges):
+        for first, last in normalize([(first, last) for first, last in ranges]):
             if first < window.end:
                 for low, high, state in window.leasable(log_time_ms, first, min(last, window.end - 1)):
                     if state is not before:  # adjacent runs usually share one state object

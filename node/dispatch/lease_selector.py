@@ -53,7 +53,7 @@ class LeaseSelector:
         chosen = shared.window.ready.take(limit, ranges_max)
         if not plain:
             return self._reserve(chosen, ranges_max)
-        left = min(limit - sum(last - first + 1 for first, last in chosen), self._capacity())
+        left = min(limit - sum([last - first + 1 for first, last in chosen]), self._capacity())
         offset = shared.window.end
         while left > 0 and offset < next_offset and len(chosen) < ranges_max:
             taken = next(shared.window.reserved.ranges_from(offset), (next_offset, next_offset))
@@ -103,6 +103,6 @@ class LeaseSelector:
     def _capacity(self) -> int:
         """Return how many more never-delivered records may be selected before the in-flight limit is reached."""
         shared = self._shared
-        if shared.window.free_range_capacity <= len(shared.window.reserved):
+        if shared.window.reserved.count and shared.window.free_range_capacity <= len(shared.window.reserved):
             return 0
         return max(0, shared.window.free_capacity - shared.window.reserved.count)

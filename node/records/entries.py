@@ -273,7 +273,9 @@ def read_attributes(payload: Buffer) -> list[RecordAttributes]:
 
 def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:
     """Build the payload of a command entry. The caller must check that feature level `features` allows them."""
-    is_known = all(COMMANDS_SINCE.get(command[0], FIRST_FEATURE) <= features for command in commands)
+    is_known = features >= FEATURES or all(
+        COMMANDS_SINCE.get(command[0], FIRST_FEATURE) <= features for command in commands
+    )
     assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
     return cbor2.dumps([VERSION_DISCARDS if features >= ACCOUNTING_FEATURE else VERSION, log_time_ms, commands])
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import structlog
@@ -57,7 +57,7 @@ class _Job:
     work: Callable[[int], Any]
     records: int
     size_bytes: int
-    promise: Promise[Any] = field(default_factory=Promise)
+    promise: Promise[Any]
 
 
 class BatchValidator:
@@ -80,9 +80,9 @@ class BatchValidator:
         `work` receives the decompression limit and returns None if it needs a thread. `records` is the number of
         records that it always visits. Each client's promises resolve in call order.
         """
-        job = _Job(work, records, size_bytes)
-        if client not in self._queues and _run_inline(job):
-            return job.promise
+        promise: Promise[T] = Promise()
+        if client not in self._queues and _run_inline(work, records, promise):
+            return promise
         if self._waiting_bytes and self._waiting_bytes + size_bytes > QUEUED_BYTES_MAX:
             return rejected(
                 Overloaded(
@@ -92,12 +92,13 @@ class BatchValidator:
                 )
             )
         self._waiting_bytes += size_bytes
+        job = _Job(work, records, size_bytes, promise)
         if client in self._queues:
             self._queues[client].append(job)
         else:
             self._queues[client] = deque([job])
             self._tasks.spawn("inspection", self._drain, client)
-        return job.promise
+        return promise
 
     async def _drain(self, client: Hashable) -> None:
         queue = self._queues[client]
@@ -122,35 +123,35 @@ class BatchValidator:
 
     async def _run(self, job: _Job, needs_thread: bool) -> None:
         try:
-            if needs_thread or not _run_inline(job):
+            if needs_thread or not _run_inline(job.work, job.records, job.promise):
                 job.promise.resolve(await decode_in_thread(self._tasks, job.work))
         except PlaitError as error:
             job.promise.reject(error)
         except Exception as error:  # a bug triggered by one batch must not stop the node
-            _fail(job, error)
+            _fail(job.promise, error)
 
 
-def _run_inline(job: _Job) -> bool:
-    """Try to finish a job on the event loop. Return False if it needs a thread."""
-    if job.records > INLINE_VALIDATE_RECORDS:
+def _run_inline(work: Callable[[int], Any], records: int, promise: Promise[Any]) -> bool:
+    """Try to complete `promise` with the result of `work` on the event loop. Return False if it needs a thread."""
+    if records > INLINE_VALIDATE_RECORDS:
         return False
     try:
-        found = decode_inline(job.work, job.records)
+        found = decode_inline(work, records)
     except PlaitError as error:
-        job.promise.reject(error)
+        promise.reject(error)
         return True
     except Exception as error:  # a bug must not stop the node or block later batches
-        _fail(job, error)
+        _fail(promise, error)
         return True
     if found is None:
         return False
-    job.promise.resolve(found)
+    promise.resolve(found)
     return True
 
 
-def _fail(job: _Job, error: Exception) -> None:
+def _fail(promise: Promise[Any], error: Exception) -> None:
     structlog.get_logger("plait.node").error("batch not looked at", exc_info=error)
-    job.promise.reject(
+    promise.reject(
         InternalError("internal error while validating the batch; it was not stored; see the broker's log")
     )
 
