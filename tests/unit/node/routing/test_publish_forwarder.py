@@ -71,9 +71,9 @@ class Node:
             self.queue.host, leaders, self.replicas, lambda group: False, peers, incarnation, NodePressure()
         )
 
-    def publish(self, value: bytes, priority: str = "") -> Promise[Published]:
+    def publish(self, value: bytes, priority: str = "", compression: str = "gzip") -> Promise[Published]:
         """Publish one message. A large one is decompressed in a thread."""
-        batch = batch_of(value, priority)
+        batch = batch_of(value, priority, compression)
         return self.forwarder.publish(1, "orders/0", batch, read_header(batch), "client")
 
     def follow(self) -> None:
@@ -92,13 +92,28 @@ class Node:
             self.queue.commit()
 
 
-def batch_of(value: bytes, priority: str = "") -> bytes:
-    builder = BatchBuilder(compression="gzip")
+def batch_of(value: bytes, priority: str = "", compression: str = "gzip") -> bytes:
+    builder = BatchBuilder(compression=compression)
     builder.append(value, headers=[("plait.priority", priority.encode())] if priority else [], timestamp_ms=1)
     return builder.build()
 
 
 LARGE = b"x" * 4 * INLINE_BYTES_MAX
+
+
+async def test_batch_that_needs_no_check_does_not_overtake(nursery: trio.Nursery) -> None:
+    node = Node(nursery)
+    promises = [node.publish(LARGE), node.publish(b"after it", compression="none")]
+    node.tasks.may_go_on.set()
+    await node.settle()
+    assert [promise.result().base_offset for promise in promises] == [0, 1]
+
+
+async def test_publish_without_consumers_takes_one_turn(nursery: trio.Nursery) -> None:
+    node = Node(nursery)
+    node.publish(b"x", compression="none")
+    node.queue.turn()
+    assert (len(node.queue.group.proposed), node.queue.partition.mailbox_size) == (1, 0)
 
 
 async def test_local_publishes_stay_ordered_across_a_term_change(nursery: trio.Nursery) -> None:
