@@ -96,10 +96,10 @@ def test_a_run_that_is_larger_than_a_frame_is_cut_between_records() -> None:
 @pytest.mark.parametrize("action", ["ack", "return", "extend"])
 def test_settle_request_is_forwarded_to_the_broker(action: str) -> None:
     consuming = Consuming()
-    request = messages.Settle(3, 5, 1, action, 60_000, [(8, 0, 4), (9, 7, 7)])
+    request = messages.Settle(3, 5, 1, action, 60_000, [(8, 0, 4), (9, 7, 7)], "")
     assert consuming.talk.say(request) == []
     asked = consuming.broker.calls("settle")[0]
-    assert asked.arguments == (1, action, 60_000, [(8, 0, 4), (9, 7, 7)])
+    assert asked.arguments == (1, action, 60_000, [(8, 0, 4), (9, 7, 7)], "")
     give(asked.promise, Settled(5, [(7, 7)]))
     assert consuming.talk.heard() == [Ok(3, [5, [[7, 7]]], OK)]
 

@@ -241,7 +241,7 @@ def test_dead_letters_enter_the_outbox_with_their_reason() -> None:
         assert leader.state.delivery_state(head.first).deliveries == (head.first > 0)
         found.append(tuple(head))
         leader.command(NOW + 11, Command.DEAD_LETTERED, "", head.first, head.last)
-    assert found == [(1, 1, 4, NOW + 1), (2, 2, 3, NOW + 2), (0, 0, 2, NOW + 10)]
+    assert found == [(1, 1, 4, NOW + 1, ""), (2, 2, 3, NOW + 2, ""), (0, 0, 2, NOW + 10, "")]
     assert leader.state.start_offset == 3
 
 
