@@ -402,11 +402,15 @@ class Group(Actor):
                 message[0](core, now_ns, *message[1:])
             elif message is not _POLL and not (self._retired and isinstance(message, TimeoutNow)):
                 core.step(now_ns, message)
-        self._process_output()
-        self._report_role()
-        if self._apply_committed():
-            self._process_output()
-            self._report_role()
+        self._dispatch_output(core)
+        self._report_role(core)
+        if self._needs_snapshot:
+            self._raft_log.clear_unapplied()
+        elif self._can_apply(core):
+            self._apply_committed(core)
+            if core.ready != self._reported_role.ready:
+                self._dispatch_output(core)
+                self._report_role(core)
         self._pending.poll(core, self.applied_index)
         self._set_alarm()
 
@@ -439,11 +443,22 @@ class Group(Actor):
         """Process the Raft core's output. Work that could re-enter the caller is deferred to the mailbox."""
         core = self.core
         assert core is not None, "the group is not open"
+        role_changed = self._dispatch_output(core)
+        if self._scheduled or self.failure:
+            return
+        needs_alarm = (
+            self.alarm_ns is None and not self._transport.awaiting_slot and self._deadline_ns(core) is not None
+        )
+        if role_changed or needs_alarm or self._can_apply(core):
+            self.post(_POLL, always=True)
+
+    def _dispatch_output(self, core: RaftCore) -> bool:
+        """Send the Raft core's messages and start its background work. Return whether the role state changed."""
         output = core.take()
         if core.role is Role.FENCED and not self.failure:
             self.lost = core.lost
             self.fence(core.failure)
-            return
+            return True
         if output.membership is not None:
             self._transport.update_members(output.membership)
         for message in output.messages:
@@ -455,19 +470,13 @@ class Group(Actor):
         if output.checkpoint and not self._checkpointing:
             self._checkpointing = True
             self._tasks.spawn(f"{self.name}/checkpoint", self._checkpoint_now)
-        self._pending.on_read_results(output, self.applied_index)
+        if output.reads or output.lost_reads:
+            self._pending.on_read_results(output, self.applied_index)
         self._transport.report_state(core, bool(self.failure))
-        needs_alarm = (
-            self.alarm_ns is None and not self._transport.awaiting_slot and self._deadline_ns(core) is not None
-        )
-        applicable = core.commit > self.applied_index and not self._catching_up and not self._needs_snapshot
-        if (output.role_state is not None or applicable or needs_alarm) and not self._scheduled:
-            self.post(_POLL, always=True)
+        return output.role_state is not None
 
-    def _report_role(self) -> None:
+    def _report_role(self, core: RaftCore) -> None:
         """Report any role change to the state machine. Must run before applying another leader's entries."""
-        core = self.core
-        assert core is not None, "the group is not open"
         reported = self._reported_role
         same = core.role is reported.role and core.term == reported.term and core.ready == reported.ready
         if same or self.failure:
@@ -483,24 +492,21 @@ class Group(Actor):
         if self._observer is not None:
             self._observer(self, change)
 
-    def _apply_committed(self) -> bool:
-        """Apply a batch of committed entries and return whether any were applied."""
-        core = self.core
-        assert core is not None, "the group is not open"
-        if self._needs_snapshot:
-            self._raft_log.clear_unapplied()
-        if self._catching_up or self._needs_snapshot or self.applied_index >= core.commit or self.failure:
-            return False
+    def _can_apply(self, core: RaftCore) -> bool:
+        return core.commit > self.applied_index and not (self._catching_up or self._needs_snapshot or self.failure)
+
+    def _apply_committed(self, core: RaftCore) -> None:
+        """Apply a batch of committed entries, or start reading them from disk."""
         entries = self._raft_log.take_unapplied(self.applied_index + 1, core.commit, APPLY_ENTRIES)
         if entries:
             remaining = self._apply(entries, self.host.clock.monotonic_ns() + APPLY_NS)
-            self._raft_log.put_back(remaining)
+            if remaining:
+                self._raft_log.put_back(remaining)
             if self.applied_index < core.commit and not self._scheduled:
                 self.post(_POLL, always=True)
         else:
             self._catching_up = True
             self._tasks.spawn(f"{self.name}/catch up", self._catch_up)
-        return bool(entries)
 
     def _apply(self, entries: Sequence[Entry], until_ns: int = _NEVER_NS) -> Sequence[Entry]:
         """Apply entries until the deadline, but at least one, and return the rest."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import fields
-from itertools import accumulate, pairwise
 from operator import attrgetter
 from typing import Any
 
@@ -127,18 +126,18 @@ def decode_entries(group: int, previous_index: int, count: int, raw: memoryview)
     if count <= 0 or start > len(raw):
         raise _malformed("an entry count that does not fit its size")
     data = raw if len(raw) > COPY_BYTES * count else bytes(raw)
-    types, kinds, flags, record_counts, groups, indexes, terms, base_offsets, lengths, _, _ = zip(
-        *decode_rows(raw, count), strict=True
-    )
-    if {*zip(types, flags, groups, strict=True)} != {(ENTRY, 0, group)}:
-        raise _malformed("records that are not entries of this group")
-    if indexes != tuple(range(previous_index + 1, previous_index + 1 + count)):
-        raise _malformed("an append with gaps")
-    ends = list(accumulate(lengths, initial=start))
-    if ends[-1] != len(raw):
+    entries: list[Entry] = []
+    end = start
+    for type_, kind, flags, records, owner, index, term, base_offset, length, _, _ in decode_rows(raw, count):
+        if type_ != ENTRY or flags or owner != group:
+            raise _malformed("records that are not entries of this group")
+        previous_index += 1
+        if index != previous_index:
+            raise _malformed("an append with gaps")
+        entries.append(Entry(index, term, kind, base_offset, records, data[end : end + length]))
+        end += length
+    if end != len(raw):
         raise _malformed("entry lengths that do not add up to the payload size")
-    payloads = [data[begin:end] for begin, end in pairwise(ends)]
-    entries = map(Entry, indexes, terms, kinds, base_offsets, record_counts, payloads)
     return EntryBatch(
         entries, EncodedEntries(group, bytes(data[:start]), (memoryview(data)[start:],), len(data) - start)
     )

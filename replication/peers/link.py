@@ -240,9 +240,9 @@ class PeerLink(Actor):
         return seal(BULK_FRAME, *found)
 
     def _control_frame(self, heartbeat: bool) -> Buffer | None:
-        batch = self._send_queue.take()
-        if not heartbeat and not batch:
+        if not heartbeat and not self._send_queue:
             return None
+        batch = self._send_queue.take()
         owner = self._owner
         fields: list[Any] = [self._heartbeats.next_heartbeat().to_fields() if heartbeat else None]
         parts: list[Buffer] = []

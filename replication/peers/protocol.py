@@ -18,8 +18,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from struct import Struct
 from typing import Any
+
+import cbor2
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader, decode_plain, encode_frame, encode_plain
@@ -65,7 +68,7 @@ KINDS = (CONTROL, BULK)
 
 _SEAL = Struct(">BI")
 _CRC = Struct(">I")
-_FRAME = Struct(">IH")
+_LENGTH = Struct(">I")
 
 
 @dataclass(frozen=True, slots=True)
@@ -330,16 +333,20 @@ def check_incarnation(theirs: Identity, seen: Incarnation) -> None:
 
 def seal(kind: int, fields: Sequence[Any], parts: Sequence[Buffer] = ()) -> bytearray:
     """Build a checksummed frame, copying the parts once."""
-    encoded = encode_plain(list(fields))
-    (head,) = encode_frame([kind, len(encoded)])
-    assert isinstance(head, bytes)
+    # Control frames hold only this package's own numbers, so their types need no check.
+    encoded = cbor2.dumps(fields) if kind == CONTROL_FRAME else encode_plain(list(fields))
+    head, seed = _sealed_head(kind, len(encoded))
     frame = bytearray().join((head, b"\0\0\0\0", encoded, *parts))
     start = len(head)
-    crc = crc32c(memoryview(frame)[start + _CRC.size :], crc32c(_SEAL.pack(kind, len(encoded))))
-    _CRC.pack_into(frame, start, crc)
-    head_length = start - _FRAME.size
-    _FRAME.pack_into(frame, 0, len(frame) - 4, head_length)
+    _CRC.pack_into(frame, start, crc32c(memoryview(frame)[start + _CRC.size :], seed))
+    _LENGTH.pack_into(frame, 0, len(frame) - _LENGTH.size)
     return frame
+
+
+@lru_cache(maxsize=256)
+def _sealed_head(kind: int, size: int) -> tuple[bytes, int]:
+    """Return the start of a frame whose fields take `size` bytes, and the seed of its checksum."""
+    return b"".join(encode_frame([kind, size])), crc32c(_SEAL.pack(kind, size))
 
 
 def unseal(head: list[Any], payload: memoryview) -> tuple[int, list[Any], memoryview]:

@@ -30,7 +30,7 @@ class SendQueue:
 
     def post(self, group: int, message: Message) -> bool:
         """Queue a message. Return False if it was dropped because it does not fit."""
-        if len(self) >= self._settings.queue_messages:
+        if len(self._urgent) + len(self._appends) >= self._settings.queue_messages:
             return False
         kind = type(message)
         self._number += 1

@@ -51,7 +51,10 @@ RETRY_AFTER_MS = 100
 
 
 def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenate[Any, int, P], R]:
-    """Decorate a RaftCore event method to store `now_ns` before each call and notify `observer` after it."""
+    """Decorate a RaftCore event method to store `now_ns` before each call and notify `observer` after it.
+
+    The methods that run for every entry do the same without this wrapper, which costs as much as their own work.
+    """
 
     @wraps(method)
     def observed(core: RaftCore, now_ns: int, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -239,9 +242,14 @@ class RaftCore:
 
     # ---- inputs
 
-    @_input
     def step(self, now_ns: int, message: Message) -> None:
         """Handle a message, which may be stale, duplicated or out of order."""
+        self.now_ns = now_ns
+        self._on_message(now_ns, message)
+        if self.observer is not None:
+            self.observer("step", (message,))
+
+    def _on_message(self, now_ns: int, message: Message) -> None:
         if self.role is Role.FENCED or message.target != self.replica:
             return
         if self.asleep and not (message.term == self.term and isinstance(message, _KEEPS_QUIESCED)):
@@ -264,12 +272,12 @@ class RaftCore:
         elif self.election_ns is not None and now_ns >= self.election_ns:
             elections.on_election_timeout(self, now_ns)
 
-    @_input
     def propose(self, now_ns: int, proposals: Sequence[Proposal], expected_term: int) -> int:
         """Append proposals as the leader of `expected_term` and return the first index.
 
         Raises NotLeader, or Overloaded if too many bytes are uncommitted. Nothing is appended in either case.
         """
+        self.now_ns = now_ns
         self.require_leader(expected_term)
         if self.uncommitted_bytes >= self.settings.uncommitted_bytes:
             raise Overloaded(
@@ -285,6 +293,8 @@ class RaftCore:
             for index, proposal in enumerate(proposals, first)
         ]
         leader.append(self, now_ns, entries)
+        if self.observer is not None:
+            self.observer("propose", (proposals, expected_term))
         return first
 
     @_input
@@ -322,9 +332,14 @@ class RaftCore:
         self.require_leader(self.term)
         leader.transfer(self, now_ns, target)
 
-    @_input
     def persisted(self, now_ns: int, io: int) -> None:
         """Record that writes up to number `io` are durable, and release the messages held for them."""
+        self.now_ns = now_ns
+        self._on_persisted(now_ns, io)
+        if self.observer is not None:
+            self.observer("persisted", (io,))
+
+    def _on_persisted(self, now_ns: int, io: int) -> None:
         if self.role is Role.FENCED:
             return
         while self._pending_writes and self._pending_writes[0][0] <= io:
@@ -339,11 +354,13 @@ class RaftCore:
         elif self.candidate == "real" and self.durable_term == self.term:
             elections.record_vote(self, now_ns, self.replica, granted=True)
 
-    @_input
     def applied(self, now_ns: int, index: int) -> None:
         """Record that the state machine has applied all entries up to `index`."""
         assert index <= self.commit, "only committed entries may be applied"
+        self.now_ns = now_ns
         self.applied_index = max(self.applied_index, index)
+        if self.observer is not None:
+            self.observer("applied", (index,))
 
     @_input
     def loaded(self, now_ns: int, replica: int, first_index: int, entries: list[Entry]) -> None:
@@ -429,9 +446,14 @@ class RaftCore:
         output, self._output = self._output, Output()
         output.commit = self.commit
         previous = self._role_state
-        now = (self.term, self.role, self.leader, self.ready)
-        if now != (previous.term, previous.role, previous.leader, previous.ready):
-            output.role_state = self._role_state = RoleState(*now, self.failure)
+        term, role, ready = self.term, self.role, self.ready
+        if (
+            term != previous.term
+            or role is not previous.role
+            or self.leader != previous.leader
+            or ready != previous.ready
+        ):
+            output.role_state = self._role_state = RoleState(term, role, self.leader, ready, self.failure)
         return output
 
     # ---- used by the other modules of this package

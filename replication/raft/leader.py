@@ -73,6 +73,8 @@ def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
 
 def advance_commit(core: RaftCore, now_ns: int) -> None:
     """Commit up to the quorum's durable index if that entry is of the current term (Raft paper, figure 8)."""
+    if core.commit == core.log.last_index:
+        return
     index = quorum_value(core.membership.voter_sets(), lambda voter: _durable_index(core, voter))
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
@@ -194,8 +196,14 @@ def flush(core: RaftCore) -> None:
     if core.dirty:
         core.dirty = False
         batches: dict[int, Sequence[Entry] | None] = {}
+        last_index = core.log.last_index
         for progress in core.progress.values():
-            _send_log(core, progress, batches)
+            if (
+                progress.next <= last_index
+                or progress.needs_probe
+                or progress.mode is not ReplicationMode.REPLICATE
+            ):
+                _send_log(core, progress, batches, last_index)
 
 
 # ---- helpers
@@ -291,7 +299,9 @@ def _cached_batch(
     return batches[first_index]
 
 
-def _send_log(core: RaftCore, progress: Progress, batches: dict[int, Sequence[Entry] | None]) -> None:
+def _send_log(
+    core: RaftCore, progress: Progress, batches: dict[int, Sequence[Entry] | None], last_index: int
+) -> None:
     settings = core.settings
     now_ns = core.now_ns
     while not progress.loading:
@@ -307,7 +317,7 @@ def _send_log(core: RaftCore, progress: Progress, batches: dict[int, Sequence[En
         ):
             return
         batch: Sequence[Entry] | None = ()
-        if progress.next <= core.log.last_index:
+        if progress.next <= last_index:
             batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
         elif not progress.needs_probe:
             return
@@ -317,12 +327,13 @@ def _send_log(core: RaftCore, progress: Progress, batches: dict[int, Sequence[En
             core.output.to_load.append((progress.replica, progress.next))
             return
         _append_to(core, now_ns, progress, batch)
+        if progress.next > last_index:
+            return
 
 
 def _is_throttled(core: RaftCore, progress: Progress) -> bool:
     """Return whether this follower is a new replica far enough behind for its catch-up to be rate limited."""
-    lag = core.log.last_index - progress.next
-    return bool(core.throttled) and progress.replica in core.throttled and lag >= THROTTLE_LAG_ENTRIES
+    return progress.replica in core.throttled and core.log.last_index - progress.next >= THROTTLE_LAG_ENTRIES
 
 
 def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequence[Entry]) -> None:

@@ -14,13 +14,14 @@ class VoteResult(Enum):
 
 def quorum_value(voter_sets: Iterable[Collection[int]], value_of: Callable[[int], int]) -> int:
     """Return the highest value that a majority of every voter set has reached. An empty set gives 0."""
-    return min((_majority_value(voters, value_of) for voters in voter_sets), default=0)
-
-
-def _majority_value(voters: Collection[int], value_of: Callable[[int], int]) -> int:
-    if not voters:
-        return 0
-    return sorted(map(value_of, voters))[(len(voters) - 1) // 2]
+    lowest: int | None = None
+    for voters in voter_sets:
+        values = [value_of(voter) for voter in voters]
+        values.sort()
+        value = values[(len(values) - 1) // 2] if values else 0
+        if lowest is None or value < lowest:
+            lowest = value
+    return lowest or 0
 
 
 def has_quorum(voter_sets: Iterable[Collection[int]], predicate: Callable[[int], bool]) -> bool:

@@ -17,7 +17,7 @@ JOIN_BELOW_BYTES = 2_048
 """Payloads are joined into one buffer if their mean size is below this. Larger ones are not copied."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class EncodedEntries:
     """Entries in the WAL block encoding (see `wal_format`)."""
 

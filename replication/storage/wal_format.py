@@ -263,7 +263,7 @@ def encode_block(
         header.table_crc,
     )
     front = body + _CRC.pack(crc32c(body, seed)) + rows
-    padding = header.end - header.position - len(front) - header.payload_bytes
+    padding = -(header.position + len(front) + header.payload_bytes) % SECTOR_BYTES
     return [front, *payloads, _ZEROS[:padding]] if padding else [front, *payloads]
 
 

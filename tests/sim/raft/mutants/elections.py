@@ -214,7 +214,7 @@ MUTANTS = (
         "Terms of messages are not compared.",
         (
             edit(
-                RaftCore.step,
+                RaftCore._on_message,
                 (
                     "            self._reply_to_stale(message)\n            return\n",
                     "            self._reply_to_stale(message)\n",
@@ -243,7 +243,7 @@ MUTANTS = (
         "Whoever is behind in terms gets no answer: a replica of a later term and its group never find together.",
         (
             edit(
-                RaftCore.step,
+                RaftCore._on_message,
                 ("            self._reply_to_stale(message)\n            return\n", "            return\n"),
             ),
         ),

@@ -153,7 +153,7 @@ MUTANTS = (
         "A leader takes a follower's answer to a leader of before for one to itself.",
         (
             edit(
-                RaftCore.step,
+                RaftCore._on_message,
                 (
                     "elif message.term < self.term:",
                     "elif message.term < self.term and not isinstance(message, AppendResponse):",
@@ -171,17 +171,13 @@ MUTANTS = (
         "quorum from an unsorted list",
         (19,),
         "What a majority has is read from the voters in the order of their ids.",
-        (
-            edit(
-                quorum._majority_value, ("sorted(map(value_of, voters))", "[value_of(voter) for voter in voters]")
-            ),
-        ),
+        (edit(quorum.quorum_value, ("values.sort()", "pass")),),
     ),
     Mutant(
         "half of the voters commit",
         (19,),
         "Of four voters, two that have an entry are enough.",
-        (edit(quorum._majority_value, ("(len(voters) - 1) // 2", "len(voters) // 2")),),
+        (edit(quorum.quorum_value, ("(len(values) - 1) // 2", "len(values) // 2")),),
     ),
     Mutant(
         "proposal of another term appended",
@@ -227,7 +223,7 @@ MUTANTS = (
         "fenced replica answers",
         (7, 10),
         "A replica whose disk failed still takes messages in, and answers.",
-        (edit(RaftCore.step, ("self.role is Role.FENCED or message.target", "message.target")),),
+        (edit(RaftCore._on_message, ("self.role is Role.FENCED or message.target", "message.target")),),
     ),
     Mutant(
         "success behind a failure counts",
@@ -235,7 +231,7 @@ MUTANTS = (
         "What waited for a write that failed is said when a later one is called done.",
         (
             edit(
-                RaftCore.persisted,
+                RaftCore._on_persisted,
                 ("if self.role is Role.FENCED:\n            return", "if False:\n            return"),
             ),
             edit(RaftCore.fence, ("self.held.clear()", "self.role")),

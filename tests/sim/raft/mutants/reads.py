@@ -98,7 +98,7 @@ MUTANTS = (
         "A follower that sleeps does not hear who wants to lead.",
         (
             edit(
-                RaftCore.step,
+                RaftCore._on_message,
                 (
                     "            quiescence.wake(self, now_ns)\n",
                     "            if isinstance(message, VoteRequest):\n                return\n"
