@@ -35,7 +35,7 @@ from replication.raft.envelope import unwrap, wrap, wrap_incrementally
 from replication.raft.follower_lag import FollowerStatus, followers, lagging
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
-from replication.raft.messages import Message, SnapshotOffer, TimeoutNow
+from replication.raft.messages import Append, Message, SnapshotOffer, TimeoutNow
 from replication.raft.output import RoleState
 from replication.raft.progress import ReplicationMode
 from replication.raft.quorum import has_quorum
@@ -53,6 +53,11 @@ APPLY_ENTRIES = 512
 """Maximum entries applied before the group yields to other actors."""
 APPLY_NS = 2_000_000
 """Maximum time spent applying entries before the group yields to other actors."""
+FOLLOWER_APPLY_NS = 20_000_000
+"""Interval at which a follower applies entries while appends keep arriving. The next heartbeat applies the rest.
+
+Applying in batches costs less, and does not delay the write and acknowledgement of each append.
+"""
 REPLAY_BYTES = 256 * 1024
 """Payload bytes per disk read when replaying committed entries."""
 REPLAY_SLICE_ENTRIES = 8
@@ -129,6 +134,8 @@ class Group(Actor):
         self.core: RaftCore | None = None
         self._reported_role = RoleState(0, Role.FOLLOWER, 0, ready=False)
         self._catching_up = False
+        self._applied_ns = 0  # when the last batch was applied
+        self._apply_deferred = False  # see FOLLOWER_APPLY_NS
         self._checkpointing = False
         self._needs_snapshot = False  # damage prevents applying entries until a snapshot arrives
         self._transport = GroupTransport(group, links, lambda: self.post(_TICK, always=True))
@@ -395,7 +402,12 @@ class Group(Actor):
         if core is None or self.failure:
             return
         now_ns = self.host.clock.monotonic_ns()
+        self._apply_deferred = now_ns - self._applied_ns < FOLLOWER_APPLY_NS and core.role is Role.FOLLOWER
         for message in messages:
+            if type(message) is Append:
+                core.step(now_ns, message)
+                continue
+            self._apply_deferred = False
             if message is _TICK:
                 self._tick(core, now_ns)
             elif isinstance(message, tuple):
@@ -407,6 +419,7 @@ class Group(Actor):
         if self._needs_snapshot:
             self._raft_log.clear_unapplied()
         elif self._can_apply(core):
+            self._applied_ns = now_ns
             self._apply_committed(core)
             if core.ready != self._reported_role.ready:
                 self._dispatch_output(core)
@@ -493,7 +506,9 @@ class Group(Actor):
             self._observer(self, change)
 
     def _can_apply(self, core: RaftCore) -> bool:
-        return core.commit > self.applied_index and not (self._catching_up or self._needs_snapshot or self.failure)
+        return core.commit > self.applied_index and not (
+            self._apply_deferred or self._catching_up or self._needs_snapshot or self.failure
+        )
 
     def _apply_committed(self, core: RaftCore) -> None:
         """Apply a batch of committed entries, or start reading them from disk."""

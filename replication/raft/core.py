@@ -87,6 +87,7 @@ class RaftCore:
         "first_of_term",
         "heard_ns",
         "heartbeat_due_ns",
+        "heartbeat_index",
         "held",
         "idle_heartbeats",
         "installing",
@@ -201,6 +202,8 @@ class RaftCore:
         """
         self.first_of_term = 0
         self.heartbeat_due_ns: int | None = None
+        self.heartbeat_index = 0
+        """The last log index when heartbeats were last due."""
         self.dirty = False
         """Whether the leader may have entries or probes to send on the next `take`."""
         self.uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) of each proposal

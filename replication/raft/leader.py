@@ -41,7 +41,7 @@ def become_leader(core: RaftCore, now_ns: int) -> None:
     core.election_ns = None
     core.idle_heartbeats = 0
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-    core.first_of_term = core.log.last_index + 1
+    core.first_of_term = core.heartbeat_index = core.log.last_index + 1
     sync_progress(core, now_ns)
     append(core, now_ns, [Entry(core.first_of_term, core.term, KIND_NOOP, core.log.last_offset, 0, b"")])
 
@@ -91,6 +91,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
+    previous_index, core.heartbeat_index = core.heartbeat_index, core.log.last_index
     if not _quorum_is_active(core, now_ns):
         core.become_follower(now_ns, core.term, 0)
         return
@@ -100,7 +101,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
         return
     for progress in core.progress.values():
         _retry_unanswered(core, now_ns, progress)
-        if not progress.asleep:
+        if not progress.asleep and not _appends_replace_heartbeat(core, progress, previous_index):
             _send_heartbeat(core, progress)
 
 
@@ -342,6 +343,7 @@ def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequenc
     if previous_term is None:
         return  # the log was trimmed meanwhile; the next pass offers the snapshot
     progress.needs_probe = False
+    progress.sent_commit = core.commit
     progress.sequence += 1
     core.send(
         Append(
@@ -375,6 +377,20 @@ def _send_offer(core: RaftCore, progress: Progress) -> None:
     assert term is not None, "a log knows the term of its snapshot"
     progress.sequence += 1
     core.send(SnapshotOffer(core.replica, progress.replica, core.term, index, term, progress.sequence))
+
+
+def _appends_replace_heartbeat(core: RaftCore, progress: Progress, previous_index: int) -> bool:
+    """Return whether a heartbeat and its response would tell neither side anything new.
+
+    The follower must have acknowledged an entry after `previous_index`, which proves a round trip within this
+    heartbeat interval. It must also have been sent the commit index, and no read may wait.
+    """
+    return (
+        progress.mode is ReplicationMode.REPLICATE
+        and progress.match > previous_index
+        and progress.sent_commit == core.commit
+        and not core.reads
+    )
 
 
 def _send_heartbeat(core: RaftCore, progress: Progress) -> None:

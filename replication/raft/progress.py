@@ -40,6 +40,7 @@ class Progress:
         "probed_ns",
         "read",
         "replica",
+        "sent_commit",
         "sequence",
         "window",
         "window_bytes",
@@ -54,6 +55,8 @@ class Progress:
         self.mode = ReplicationMode.PROBE
         self.sequence = 0
         """Sequence number of the last append sent."""
+        self.sent_commit = 0
+        """The commit index in the last append sent."""
         self.confirmed_sequence = 0
         """Value of `sequence` when `match` last advanced. Tells stale rejections from real data loss."""
         self.paused_sequence = 0

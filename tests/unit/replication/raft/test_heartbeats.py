@@ -1,0 +1,48 @@
+"""The leader omits a heartbeat only while appends carry the same information."""
+
+from __future__ import annotations
+
+from replication.machine.interface import Proposal
+from replication.raft.messages import AppendResponse, Heartbeat
+from tests.unit.replication.raft.test_damage import leading
+
+
+def propose(core, acknowledged_by=()):
+    index = core.propose(core.now_ns, [Proposal(1, 1, 0, b"x")], core.term)
+    core.persisted(core.now_ns, core.io)
+    for append in core.take().messages:
+        if append.target in acknowledged_by:
+            response = AppendResponse(append.target, 1, core.term, append.sequence, True, index, 0, 0, False)
+            core.step(core.now_ns, response)
+    return index
+
+
+def next_heartbeats(core):
+    """Return the commit index in each heartbeat of the next interval, by follower."""
+    core.tick(core.heartbeat_due_ns)
+    return {each.target: each.commit for each in core.take().messages if isinstance(each, Heartbeat)}
+
+
+def test_only_followers_that_acknowledged_nothing_new_get_heartbeats():
+    core, _ = leading()
+    before = core.commit
+    committed = propose(core, acknowledged_by=[2])
+    propose(core)
+    assert next_heartbeats(core) == {3: before}
+    assert next_heartbeats(core) == {2: committed, 3: before}
+
+
+def test_the_next_heartbeat_carries_the_last_commit():
+    core, _ = leading()
+    propose(core, acknowledged_by=[2, 3])
+    last = propose(core, acknowledged_by=[2, 3])
+    assert next_heartbeats(core) == {2: last, 3: last}
+
+
+def test_heartbeats_are_repeated_while_a_read_waits():
+    core, _ = leading()
+    propose(core, acknowledged_by=[2, 3])
+    propose(core)
+    core.read_index(core.now_ns)
+    core.take()  # the heartbeats for the read are lost
+    assert list(next_heartbeats(core)) == [2, 3]
