@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import TracebackType
@@ -106,5 +107,6 @@ class Consumer(ContextWrapper[AsyncConsumer]):
         self._inbox.put(settle)
 
 
-async def _run(settle: Callable[[], None]) -> None:
-    settle()
+async def _run(settlements: deque[Callable[[], None]]) -> None:
+    while settlements:
+        settlements.popleft()()

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet
 
 from plait.client.connection import closed_error
+from plait.client.event_loop import declare_asyncio
 
 INBOX_LINGER_S = 0.001
 """How long records and acks are collected before the event loop takes them, to save costly thread switches."""
@@ -35,7 +34,7 @@ class Portal:
         self._loop = asyncio.new_event_loop()
         self._stopping = asyncio.Event()
         self._stopped = False
-        self._calls: dict[Future[Any], None] = {}
+        self._calls: dict[Call, None] = {}
         self._thread = threading.Thread(target=self._run, name="plait client", daemon=True)
         self._thread.start()
 
@@ -49,28 +48,29 @@ class Portal:
         """Run a sync or async function on the loop and return its result. Ctrl-C cancels it."""
         if threading.current_thread() is self._thread:
             raise RuntimeError("The blocking client cannot be called from its own callbacks, such as on_assigned.")
-        future = self.submit(function, *args)
+        call = Call(function, args, self._calls)
         try:
-            return future.result()
-        except CancelledError:
-            raise closed_error() from None
-        finally:
-            future.cancel()
-            del future  # its exception's traceback refers to this frame
+            self._start(call)
+            call.finished.acquire()
+        except BaseException:
+            with suppress(RuntimeError):  # already stopped
+                self._loop.call_soon_threadsafe(call.cancel)
+            raise
+        return call.result()
 
-    def submit(self, function: Callable[..., Any], *args: Any) -> Future[Any]:
-        """Start a function on the loop without waiting."""
-        coroutine = _invoke(function, args)
+    def submit(self, function: Callable[..., Any], *args: Any) -> None:
+        """Start a function on the loop and discard its outcome."""
+        self._start(Call(function, args, self._calls))
+
+    def _start(self, call: Call) -> None:
+        self._calls[call] = None
         try:
-            future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+            self._loop.call_soon_threadsafe(call.start)
         except RuntimeError:
-            coroutine.close()
+            call.finish()
             raise closed_error() from None
-        self._calls[future] = None
-        future.add_done_callback(self._calls.pop)
         if self._stopped:
-            future.cancel()
-        return future
+            call.finish()
 
     def stop_soon(self) -> None:
         self.closing = True
@@ -90,21 +90,70 @@ class Portal:
                 runner.run(self._stopping.wait())
         finally:
             self._stopped = True
-            for future in list(self._calls):
-                future.cancel()
+            for call in list(self._calls):
+                call.finish()
 
 
-async def _invoke(function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-    if (sniffio := sys.modules.get("sniffio")) is not None:  # the caller's context may name trio
-        sniffio.current_async_library_cvar.set("asyncio")
-    result = function(*args)
-    return await result if inspect.iscoroutine(result) else result
+class Call:
+    """One call into the event loop. It is in `pending` until it has finished."""
+
+    def __init__(self, function: Callable[..., Any], args: tuple[Any, ...], pending: dict[Call, None]) -> None:
+        self.finished = threading.Lock()
+        """Released when the call has finished. A bare lock wakes a thread at less cost than a future."""
+        self.finished.acquire()
+        self._function = function
+        self._args = args
+        self._pending = pending
+        self._task: asyncio.Task[None] | None = None
+        self._returned = False
+        self._value: Any = None
+        self._error: BaseException | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._run())
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            self._task.add_done_callback(lambda _: self.finish())  # the task may not have started
+
+    def finish(self) -> None:
+        """Wake the caller. Safe to repeat, from any thread."""
+        with suppress(KeyError):
+            del self._pending[self]
+            self.finished.release()
+
+    def result(self) -> Any:
+        """Return the function's result or raise its exception. Raises Closed if the loop stopped first."""
+        if self._returned:
+            return self._value
+        try:
+            raise self._error or closed_error()
+        finally:
+            self._error = None  # its traceback refers to this object
+
+    async def _run(self) -> None:
+        declare_asyncio()  # the caller's context may name trio
+        try:
+            value = self._function(*self._args)
+            self._value = await value if inspect.iscoroutine(value) else value
+            self._returned = True
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException as error:  # raised in the caller's thread
+            self._error = error
+        finally:
+            self._task = None
+            self.finish()
 
 
 class Inbox(Generic[T]):
-    """A FIFO queue that passes items in batches from application threads to the event loop."""
+    """A FIFO queue that passes items in batches from application threads to the event loop.
 
-    def __init__(self, portal: Portal, deliver: Callable[[T], Awaitable[None]]) -> None:
+    `deliver` empties the deque from the left. If it raises, it is called again for the remaining items.
+    """
+
+    def __init__(self, portal: Portal, deliver: Callable[[deque[T]], Awaitable[None]]) -> None:
         self._portal = portal
         self._deliver = deliver
         self._items: deque[T] = deque()
@@ -136,7 +185,7 @@ class Inbox(Generic[T]):
         async with self._lock:
             while self._items:
                 try:
-                    await self._deliver(self._items.popleft())
+                    await self._deliver(self._items)
                 except Exception as error:  # re-raised in the application thread
                     self._error = self._error or error
 

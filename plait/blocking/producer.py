@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+from functools import partial
 from types import TracebackType
 from typing import Any, Unpack
 
@@ -13,6 +15,9 @@ from plait.client.messages import Headers, encode_message
 from plait.client.producer import Producer as AsyncProducer
 from plait.client.values import Text, Value
 
+Record = bytes | tuple[Any, ...]
+"""A value alone, or the arguments of `send`."""
+
 
 class Producer(ContextWrapper[AsyncProducer]):
     __doc__ = AsyncProducer.__doc__
@@ -20,8 +25,7 @@ class Producer(ContextWrapper[AsyncProducer]):
     _survives_fork = True
 
     def _prepare(self) -> None:
-        inner = self._object
-        self._inbox: Inbox[tuple[Any, ...]] = Inbox(self._own_portal, lambda item: inner.send(*item))
+        self._inbox: Inbox[Record] = Inbox(self._own_portal, partial(_send_all, self._object))
 
     @copy_doc(AsyncProducer.send)
     def send(
@@ -41,6 +45,9 @@ class Producer(ContextWrapper[AsyncProducer]):
             value, key, headers = encode_message(value, key, headers, delivery)
             if delivery:
                 inner._ignored.check(delivery)
+        elif timestamp_ms is None and partition is None:
+            self._inbox.put(value)
+            return
         self._inbox.put((value, key, headers or None, timestamp_ms, partition))
 
     @copy_doc(AsyncProducer.flush)
@@ -67,3 +74,9 @@ class Producer(ContextWrapper[AsyncProducer]):
         if isinstance(error, Exception):
             self._end(self._inbox.drain)
         super().__exit__(kind, error, traceback)
+
+
+async def _send_all(producer: AsyncProducer, records: deque[Record]) -> None:
+    while records:
+        record = records.popleft()
+        await (producer.send(*record) if isinstance(record, tuple) else producer.send(record))

@@ -50,7 +50,13 @@ class ProcessClient:
         """Close without waiting. Safe in a finalizer."""
         if self.pid == os.getpid() and not self.portal.closing:
             with suppress(Closed):
-                self.portal.submit(self._close, None).add_done_callback(lambda _: self.portal.stop_soon())
+                self.portal.submit(self._close_and_stop)
+
+    async def _close_and_stop(self) -> None:
+        try:
+            await self._close(None)
+        finally:
+            self.portal.stop_soon()
 
     async def _close(self, error: BaseException | None) -> None:
         self.portal.closing = True

@@ -14,9 +14,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal
-
-import anyio
 
 from plait.client.connection import Connection, Reply, closed_error
 from plait.client.future import Future
@@ -200,6 +199,7 @@ class Accumulator:
         self.closed = False
         self.on_unawaited_error: Callable[[PlaitError], None] | None = None
         self._connection = connection
+        self._now_s = connection.loop.time
         self._leaders = leaders
         self._leader_connections: dict[Connection, None] = {}
         """Direct leader connections on which this accumulator is registered as a listener."""
@@ -212,7 +212,7 @@ class Accumulator:
         self._identity_requested = False
         self._due: dict[PartitionBuffer, None] = {}
         self._linger_armed = False
-        self._refresh_at_s = anyio.current_time() + PARTITIONS_REFRESH_S
+        self._refresh_at_s = self._now_s() + PARTITIONS_REFRESH_S
         connection.listeners[self] = None
 
     # Adding records
@@ -340,26 +340,30 @@ class Accumulator:
             self._pump(buffer)
 
     def _pump(self, buffer: PartitionBuffer) -> None:
-        now_s = anyio.current_time()
         sequencer = buffer.sequencer
-        self._settle(sequencer.expire(now_s))
-        self._send(buffer, now_s)
+        empty = sequencer.empty
+        if empty and not buffer.due:
+            return
+        now_s = self._now_s()
+        if not empty:
+            self._settle(sequencer.expire(now_s))
+            self._send(buffer, now_s)
         if buffer.due and buffer.open is not None and sequencer.has_room:
             self._close(buffer, buffer.open)
             self._send(buffer, now_s)
         when_s = sequencer.next_time_s(now_s)
         if when_s is not None and math.isfinite(when_s) and (buffer.timer_s is None or when_s < buffer.timer_s):
             buffer.timer_s = when_s
-            self._connection.timers.call_at(when_s, lambda: self._on_timer(buffer, when_s))
+            self._connection.timers.call_at(when_s, partial(self._on_timer, buffer, when_s))
 
     def _send(self, buffer: PartitionBuffer, now_s: float) -> None:
         if self.closed or not self._select_connection(buffer):
             return
         for batch in buffer.sequencer.take(now_s):
-            self._post(buffer, batch)
+            self._post(buffer, batch, now_s)
         if buffer.sequencer.needs_identity and self._identify(buffer):
             for batch in buffer.sequencer.take(now_s):
-                self._post(buffer, batch)
+                self._post(buffer, batch, now_s)
 
     def _select_connection(self, buffer: PartitionBuffer) -> bool:
         """Return whether the partition may send now. First switches to `buffer.target` if nothing is in flight."""
@@ -374,18 +378,18 @@ class Accumulator:
             buffer.timer_s = None
             self._pump(buffer)
 
-    def _post(self, buffer: PartitionBuffer, batch: Batch) -> None:
+    def _post(self, buffer: PartitionBuffer, batch: Batch, now_s: float) -> None:
         via = buffer.via
         via.post(
-            Publish(0, self.name, buffer.partition, _wait_ms(via, batch)),
-            lambda reply: self._on_response(buffer, batch, via, reply),
+            Publish(0, self.name, buffer.partition, _wait_ms(via, batch.deadline_s - now_s)),
+            partial(self._on_response, buffer, batch, via),
             (batch.data,),
         )
 
     def _on_response(self, buffer: PartitionBuffer, batch: Batch, via: Connection, reply: Reply) -> None:
         if not via.up:
             return  # `on_disconnect` handles all in-flight batches together
-        now_s = anyio.current_time()
+        now_s = self._now_s()
         if isinstance(reply, Ok):
             stored = read_result(Published, reply)
             self._settle(buffer.sequencer.on_stored(batch, stored, now_s))
@@ -481,7 +485,7 @@ class Accumulator:
 
     def _open_batch(self, buffer: PartitionBuffer) -> OpenBatch:
         self._connection.check_usable()
-        now_s = anyio.current_time()
+        now_s = self._now_s()
         if now_s >= self._refresh_at_s:
             self._refresh_at_s = now_s + PARTITIONS_REFRESH_S
             self._connection.spawn(self.refresh_partitions)
@@ -498,7 +502,7 @@ class Accumulator:
 
     def _on_linger(self) -> None:
         """Mark batches past the linger time as due, and set the timer for the next one."""
-        now_s = anyio.current_time()
+        now_s = self._now_s()
         oldest_s = None
         for buffer in self._buffers.values():
             if buffer.open is None or buffer.due:
@@ -543,9 +547,9 @@ class Accumulator:
             )
 
 
-def _wait_ms(via: Connection, batch: Batch) -> int:
+def _wait_ms(via: Connection, deadline_in_s: float) -> int:
     """Return how long the broker may hold a batch under backpressure, or -1 for the broker's default."""
-    left_s = (batch.deadline_s - anyio.current_time()) * WAIT_SHARE
+    left_s = deadline_in_s * WAIT_SHARE
     if not via.supports(FEATURE_WAIT) or not left_s < WAIT_S_MAX:
         return -1
     return max(0, int(left_s * 1_000))

@@ -21,10 +21,12 @@ from plait.client import forking
 from plait.client.backoff import Backoff
 from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
 from plait.client.environment import ClientEnvironment, Stream
-from plait.client.event_loop import EventLoop
+from plait.client.event_loop import Event, EventLoop, new_event
 from plait.client.failover import Address, Failover
 from plait.client.future import Future
+from plait.client.sockets import RECEIVE_BYTES_MAX
 from plait.client.timers import Timers
+from plait.client.transport import ENDED, Transport, transport_for
 from plait.wire import Buffer
 from plait.wire.errors import (
     BadRequest,
@@ -46,8 +48,6 @@ from plait.wire.messages import (
     read_result,
 )
 
-RECEIVE_BYTES_MAX = 256 * 1024
-"""Maximum size of one socket read."""
 FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
 CLOSE_S = 1.0
@@ -135,16 +135,14 @@ class Connection:
         self._failover = Failover(addresses, environment.random)
         self.namespace = namespace
         self._core: ConnectionCore[Callback] | None = None
-        self._draining = anyio.Event()
-        self._response_received = anyio.Event()
+        self._draining = new_event()
+        self._response_received: Event | None = None
         self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
         self._last_error: Exception | None = None
         self._tags = 0
         self._collectors: dict[Callable[[], None], None] = {}
-        self._wake = anyio.Event()
-        self._sending = False
-        """A write is in progress, so a frame may be partly sent."""
+        self._transport: Transport | None = None
         self._last_received_s = 0.0
         self._cleanups: deque[Callable[[], None]] = deque()
         self._running: anyio.CancelScope | None = None
@@ -188,16 +186,17 @@ class Connection:
         """Raise Closed if the client is closed, or RuntimeError if the caller is not on its event loop."""
         if self.closed:
             raise self.fatal or closed_error()
+        if self.loop.is_current:
+            return
         if self.loop.inherited:
             raise RuntimeError(
                 "This async client was connected before the process forked. Connect in the child process, for "
                 "example in the application's startup hook."
             )
-        if not self.loop.is_current:
-            raise RuntimeError(
-                "This async client belongs to another event loop. Connect once in each loop, or use "
-                "plait.blocking, whose client works from any thread."
-            )
+        raise RuntimeError(
+            "This async client belongs to another event loop. Connect once in each loop, or use "
+            "plait.blocking, whose client works from any thread."
+        )
 
     def supports(self, feature: str) -> bool:
         """Return whether the broker advertised `feature` in the most recent handshake."""
@@ -210,25 +209,25 @@ class Connection:
     def post(self, request: Request, callback: Callback, payload: Sequence[Buffer] = ()) -> None:
         """Send a request and invoke the callback once with its response or error.
 
-        Requires `up`. The callback runs in the reader task and must not block.
+        Requires `up`. The callback may run outside any task and must not block.
         """
-        assert self._core is not None, "posted without a connection"
+        assert self._core is not None and self._transport is not None, "posted without a connection"
         self._core.request(request, callback, payload)
-        self._wake.set()
+        self._transport.write_soon()
 
     def before_write(self, collect: Callable[[], None]) -> None:
         """Call `collect` just before the next socket write so it can add batched requests, or now if offline."""
-        if self._core is None:
+        if self._transport is None:
             collect()
         else:
             self._collectors[collect] = None
-            self._wake.set()
+            self._transport.write_soon()
 
     def schedule_cleanup(self, clean_up: Callable[[], None]) -> None:
         """Run `clean_up` before the next socket write. Safe to call from a finalizer in any thread."""
         self._cleanups.append(clean_up)
-        if self.loop.is_current and not self.closed:
-            self._wake.set()
+        if self.loop.is_current and not self.closed and self._transport is not None:
+            self._transport.write_soon()
 
     async def request(
         self, build_request: Callable[[], Request], result: type[R], *, idempotent: bool = True
@@ -365,76 +364,60 @@ class Connection:
         """Let subclasses reject a broker after the handshake by raising PlaitError."""
 
     async def _serve(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
-        self._sending = False
+        transport = self._transport = transport_for(stream)
         try:
             self._on_connect(core)
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._write, stream, core, tasks.cancel_scope, name="plait client writer")
                 tasks.start_soon(self._watch, core, tasks.cancel_scope, name="plait client watch")
                 tasks.start_soon(self._send_heartbeats, name="plait client heartbeat")
                 tasks.start_soon(self._drain, core, tasks.cancel_scope, name="plait client move")
-                await self._read(stream, core)
+                try:
+                    await transport.run(partial(self._on_data, core), partial(self._outgoing, core))
+                except ENDED as error:
+                    self._record_error(error)
                 tasks.cancel_scope.cancel()
         except anyio.get_cancelled_exc_class():
-            await self._leave_groups(stream, core)
+            await self._leave_groups(transport, core)
             raise
         finally:
             self._on_disconnect(core)
 
-    async def _leave_groups(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
+    async def _leave_groups(self, transport: Transport, core: ConnectionCore[Callback]) -> None:
         """Leave consumer groups on cancellation, so that they rebalance without waiting for a session timeout."""
         for membership in list(self.memberships):
             membership.abandon()
         data = core.outgoing()
-        if data is not None and not self._sending:  # writing after a partial frame would corrupt the stream
-            with (
-                anyio.move_on_after(FINAL_WRITE_S, shield=True),
-                suppress(anyio.BrokenResourceError, anyio.ClosedResourceError),
-            ):
-                await stream.send(data)
+        if data is not None:
+            with anyio.move_on_after(FINAL_WRITE_S, shield=True), suppress(*ENDED):
+                await transport.send(data)
 
-    async def _read(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
-        try:
-            while True:
-                data = await stream.receive(RECEIVE_BYTES_MAX)
-                self._last_received_s = anyio.current_time()
-                for event in core.feed(data):
-                    if isinstance(event, ResponseReceived):
-                        self._check_redirect(event.result)
-                        event.token(event.result)
-                    elif isinstance(event, Deliver):
-                        if (receiver := self.receivers.get(event.tag)) is not None:
-                            receiver.on_deliver(event)
-                    elif isinstance(event, ConsumerGone):
-                        error = event.error()
-                        self._check_redirect(error)
-                        if (receiver := self.receivers.get(event.tag)) is not None:
-                            receiver.on_gone(error)
-                    elif isinstance(event, ConnectionEnded):
-                        raise event.error
-        except (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, PlaitError) as error:
-            self._record_error(error)
+    def _on_data(self, core: ConnectionCore[Callback], data: bytes) -> None:
+        self._last_received_s = self.loop.time()
+        for event in core.feed(data):
+            if isinstance(event, ResponseReceived):
+                self._check_redirect(event.result)
+                event.token(event.result)
+            elif isinstance(event, Deliver):
+                if (receiver := self.receivers.get(event.tag)) is not None:
+                    receiver.on_deliver(event)
+            elif isinstance(event, ConsumerGone):
+                error = event.error()
+                self._check_redirect(error)
+                if (receiver := self.receivers.get(event.tag)) is not None:
+                    receiver.on_gone(error)
+            elif isinstance(event, ConnectionEnded):
+                raise event.error
+        if self._response_received is not None:
+            self._response_received.set()
 
-    async def _write(self, stream: Stream, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
-        try:
-            while True:
-                while self._cleanups:
-                    self._cleanups.popleft()()
-                while self._collectors:
-                    collectors, self._collectors = self._collectors, {}
-                    for collect in collectors:
-                        collect()
-                data = core.outgoing()
-                if data is not None:
-                    self._sending = True
-                    await stream.send(data)
-                    self._sending = False
-                else:
-                    self._wake = anyio.Event()
-                    await self._wake.wait()
-        except (anyio.BrokenResourceError, anyio.ClosedResourceError) as error:
-            self._record_error(error)
-            scope.cancel()
+    def _outgoing(self, core: ConnectionCore[Callback]) -> bytes | None:
+        while self._cleanups:
+            self._cleanups.popleft()()
+        while self._collectors:
+            collectors, self._collectors = self._collectors, {}
+            for collect in collectors:
+                collect()
+        return core.outgoing()
 
     def _check_redirect(self, reply: Reply) -> None:
         """Start draining the connection if a response redirects to another broker."""
@@ -447,14 +430,13 @@ class Connection:
         ):
             self._record_error(reply)
             self._draining.set()
-        self._response_received.set()
 
     async def _drain(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
         """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
         await self._draining.wait()
         with anyio.move_on_after(DRAIN_S):
             while core.pending_short:
-                self._response_received = anyio.Event()
+                self._response_received = new_event()
                 await self._response_received.wait()
         scope.cancel()
 
@@ -481,12 +463,11 @@ class Connection:
     def _on_connect(self, core: ConnectionCore[Callback]) -> None:
         assert core.welcome is not None, "connected without a WELCOME"
         self._core = core
-        self._draining = anyio.Event()
+        self._draining = new_event()
         self._failover.on_connect(core.welcome.node_id, anyio.current_time())
         self.welcome = core.welcome
         self.incarnation += 1
         self._last_received_s = anyio.current_time()
-        self._wake = anyio.Event()
         self._last_error = None
         up, self._up = self._up, Future()
         up.resolve(None)
@@ -494,7 +475,7 @@ class Connection:
             listener.on_connect()
 
     def _on_disconnect(self, core: ConnectionCore[Callback]) -> None:
-        self._core = None
+        self._core = self._transport = self._response_received = None
         self._down_since_s = anyio.current_time()
         lost = OutcomeUnknown(
             "The connection was lost before the response arrived: the request may or may not have been "

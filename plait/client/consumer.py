@@ -23,6 +23,7 @@ from anyio.lowlevel import checkpoint
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply, closed_error, ignore_reply
 from plait.client.durations import Duration, seconds
+from plait.client.event_loop import Event, new_event
 from plait.client.flow import PREFETCH_BYTES, FlowControl
 from plait.client.future import Future
 from plait.client.leases import Lease, LeaseTracker, Settlement
@@ -96,7 +97,7 @@ class Attachment:
         self.tag = connection.new_tag()
         self._flow = FlowControl(connection, self.tag, prefetch_bytes)
         self._runs: deque[tuple[Lease, RecordRun]] = deque()
-        self._wake: anyio.Event | None = None
+        self._wake: Event | None = None
         self._in_flight: dict[Settlement, None] = {}
         self._abandoned = False
         self._stopped = False
@@ -129,12 +130,12 @@ class Attachment:
 
     def poll(self) -> Leased | None:
         """Return the next prefetched message, or None if there is none or its lease may have expired."""
-        return self.take(anyio.current_time()) if self._ready or self._decode() else None
+        return self.take(self.connection.loop.time()) if self._ready or self._decode() else None
 
     def has_message(self) -> bool:
         """Return whether `take` would return a message."""
         with suppress(IndexError):  # another thread took it
-            return self._decode() and self._ready[0].lease.valid_until_s > anyio.current_time()
+            return self._decode() and self._ready[0].lease.valid_until_s > self.connection.loop.time()
         return False
 
     def _decode(self) -> bool:
@@ -166,7 +167,7 @@ class Attachment:
             self._probed = False
             self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), ignore_reply)
         if self._wake is None or self._wake.is_set():
-            self._wake = anyio.Event()
+            self._wake = new_event()
         await self._wake.wait()
 
     async def flush(self) -> None:
@@ -254,7 +255,7 @@ class Attachment:
     def on_deliver(self, deliver: Deliver) -> None:
         if self._abandoned or self.error is not None:
             return  # CANCEL will requeue them
-        now_s = anyio.current_time()
+        now_s = self.connection.loop.time()
         if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
             self._probed = True
             self.tracker.mark_unverified()
@@ -647,13 +648,15 @@ class Consumer:
         if not self._closed and not self._stopped:
             attachment.connection.check_usable()
         await checkpoint()
-        idle_at_s = anyio.current_time() + self._idle_timeout_s
+        idle_at_s = attachment.connection.loop.time() + self._idle_timeout_s
         while not self._closed and not self._stopped:
             if attachment.has_message():
                 return True
             if self._idle_timeout_s == math.inf or not attachment.confirmed:
                 await attachment.wait()
-                idle_at_s = anyio.current_time() + self._idle_timeout_s  # an outage is not an empty queue
+                idle_at_s = (
+                    attachment.connection.loop.time() + self._idle_timeout_s
+                )  # an outage is not an empty queue
                 continue
             with anyio.CancelScope(deadline=idle_at_s) as idle:
                 await attachment.wait()

@@ -36,6 +36,7 @@ T = TypeVar("T")
 INCOMING_FRAME_BYTES_MAX = 80 << 20
 """Maximum incoming frame size. Fits the largest batch that a broker can be configured to store."""
 _CORRELATION_MAX = (1 << 32) - 1
+_LONG_POLLS = frozenset((FETCH, HEARTBEAT, FETCH_MATCHING, POSITION, RECEIVE))
 
 
 @dataclass(slots=True)
@@ -90,7 +91,7 @@ class ConnectionCore(Generic[T]):
         request.correlation = self._correlation
         self._send(request, payload)
         self._pending[request.correlation] = token
-        if request.KIND in (FETCH, HEARTBEAT, FETCH_MATCHING, POSITION, RECEIVE):
+        if request.KIND in _LONG_POLLS:
             self._long_polls[request.correlation] = None
 
     def outgoing(self) -> bytes | None:
@@ -107,13 +108,13 @@ class ConnectionCore(Generic[T]):
         events: list[Event[T]] = []
         for head, payload in self._reader.frames():
             response = parse_response(head, payload)
-            if isinstance(response, Deliver | ConsumerGone):
+            if isinstance(response, Ok):
+                if response.correlation:  # 0 is a heartbeat
+                    events.append(ResponseReceived(self._token(response.correlation), response))
+            elif isinstance(response, (Deliver, ConsumerGone)):
                 events.append(response)
             elif isinstance(response, Welcome):
                 events.append(self._on_welcome(response))
-            elif isinstance(response, Ok):
-                if response.correlation:  # 0 is a heartbeat
-                    events.append(ResponseReceived(self._token(response.correlation), response))
             else:
                 events.append(self._on_error(response))
         return events

@@ -110,7 +110,8 @@ class Destination:
         accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()
-        await accumulator.wait_for_space()
+        if accumulator.is_full:
+            await accumulator.wait_for_space()
         batch, number = accumulator.add(data, key, pairs, timestamp_ms, partition)
         batch.awaited = True
         accumulator.send_soon(batch)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -10,6 +11,9 @@ from random import Random
 from typing import Protocol
 
 import anyio
+
+from plait.client.event_loop import on_asyncio
+from plait.client.sockets import AsyncioStream, TrioStream
 
 
 class Stream(Protocol):
@@ -25,8 +29,12 @@ class Stream(Protocol):
 
 
 async def connect_tcp(host: str, port: int) -> Stream:
-    """Open a TCP connection (anyio disables Nagle's algorithm). Raises OSError."""
-    return await anyio.connect_tcp(host, port)
+    """Open a TCP connection with Nagle's algorithm disabled. Raises OSError."""
+    if not on_asyncio():
+        return TrioStream(await anyio.connect_tcp(host, port))
+    if isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
+        return await AsyncioStream.connect(host, port)
+    return await anyio.connect_tcp(host, port)  # uvloop cannot try a host's addresses in parallel
 
 
 def wall_ms() -> int:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any
+from typing import Any, Protocol
 
 import anyio
 
@@ -17,16 +18,39 @@ def on_asyncio() -> bool:
     return anyio.get_cancelled_exc_class() is asyncio.CancelledError
 
 
+def declare_asyncio() -> None:
+    """Tell anyio that the current context runs on asyncio, which it cannot detect outside a task."""
+    if (sniffio := sys.modules.get("sniffio")) is not None:
+        sniffio.current_async_library_cvar.set("asyncio")
+
+
+class Event(Protocol):
+    def is_set(self) -> bool: ...
+
+    def set(self) -> None: ...
+
+    async def wait(self) -> object: ...
+
+
+def new_event() -> Event:
+    """Return the running loop's own kind of event, which is cheaper than anyio's. Wait for it only while unset."""
+    return asyncio.Event() if on_asyncio() else sys.modules["trio"].Event()
+
+
 class EventLoop:
     """The event loop on which this object was created."""
 
     def __init__(self) -> None:
         self._current: Callable[[], Any]
         self._call_soon: Callable[[Callable[[], None]], object]
+        self.time: Callable[[], float]
+        """The loop's clock: the same as `anyio.current_time`, but cheaper."""
         if on_asyncio():
+            self.time = asyncio.get_running_loop().time
             self._current = asyncio.get_running_loop
             self._call_soon = asyncio.get_running_loop().call_soon_threadsafe
         else:
+            self.time = import_module("trio").current_time
             self._current = import_module("trio.lowlevel").current_trio_token
             self._call_soon = self._current().run_sync_soon
         self._loop = self._current()
@@ -41,7 +65,7 @@ class EventLoop:
     def is_current(self) -> bool:
         """Whether the caller runs on this loop."""
         try:
-            return self._current() is self._loop and not self.inherited
+            return self._current() is self._loop and self._pid == os.getpid()
         except RuntimeError:
             return False
 

@@ -11,13 +11,16 @@ import socket
 from anyio.abc import SocketAttribute, SocketStream
 
 from plait.client.environment import Stream
+from plait.client.sockets import AsyncioStream, TrioStream
 
 _sockets: dict[Stream, socket.socket] = {}
 
 
 def track(stream: Stream) -> None:
     """Release the stream's socket in any child that is forked before `untrack`."""
-    if isinstance(stream, SocketStream):
+    if isinstance(stream, AsyncioStream | TrioStream):
+        _sockets[stream] = stream.raw_socket
+    elif isinstance(stream, SocketStream):
         _sockets[stream] = stream.extra(SocketAttribute.raw_socket)
 
 

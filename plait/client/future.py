@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
-import anyio
+from plait.client.event_loop import Event, new_event
 
 T = TypeVar("T")
 
@@ -18,7 +18,7 @@ class Future(Generic[T]):
         self.done = False
         self.error: Exception | None = None
         self._value: T | None = None
-        self._event: anyio.Event | None = None
+        self._event: Event | None = None
 
     def resolve(self, value: T) -> None:
         if not self.done:
@@ -34,7 +34,7 @@ class Future(Generic[T]):
         """Wait for completion without raising the future's error."""
         if not self.done:
             if self._event is None:
-                self._event = anyio.Event()
+                self._event = new_event()
             await self._event.wait()
 
     async def wait(self) -> T:

@@ -55,7 +55,6 @@ class LeaderConnection(Connection):
 
     def _check_redirect(self, reply: Reply) -> None:
         """Ignore redirects, because the accumulator handles NotLeader."""
-        self._response_received.set()
 
 
 class _Leader:
@@ -87,7 +86,7 @@ class LeaderPool:
                 return None
             leader = self._leaders[node_id] = _Leader()
         leader.forwards += 1
-        if anyio.current_time() < leader.not_before_s:
+        if self._main.loop.time() < leader.not_before_s:
             return None
         if leader.connection is None and leader.forwards >= LEADER_AFTER_FORWARDS:
             self._connect(leader, node_id, address)

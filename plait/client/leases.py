@@ -128,7 +128,9 @@ class Settlement:
 
     async def confirmed(self, offset: int) -> None:
         """Wait for the response. Raises the request's error, or LeaseLost if the lease on `offset` was lost."""
-        await self.confirmed_all([(offset, offset)])
+        await self.future.wait()
+        if self.lost:
+            await self.confirmed_all([(offset, offset)])
 
     async def confirmed_all(self, ranges: Sequence[Range]) -> None:
         """Wait for the response. Raises the request's error, or LeaseLost if a lease in `ranges` was lost."""

@@ -67,7 +67,7 @@ class Batch:
         self.last_error: PlaitError | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Outcome:
     """The final result of a batch: either `stored` or `error`."""
 
@@ -106,6 +106,10 @@ class Sequencer:
     def has_room(self) -> bool:
         """Whether the in-flight window has room and no batch is queued."""
         return not self._waiting and not self._retries and len(self._in_flight) < BATCHES_IN_FLIGHT_MAX
+
+    @property
+    def empty(self) -> bool:
+        return not (self._in_flight or self._waiting or self._retries)
 
     @property
     def idle(self) -> bool:
