@@ -80,3 +80,4 @@ async def _send_all(producer: AsyncProducer, records: deque[Record]) -> None:
     while records:
         record = records.popleft()
         await (producer.send(*record) if isinstance(record, tuple) else producer.send(record))
+        producer._accumulator.take_values(records)

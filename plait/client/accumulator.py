@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Literal
+from typing import Any, Literal
 
 from plait.client.connection import Connection, Reply, closed_error
 from plait.client.future import Future
@@ -256,6 +257,16 @@ class Accumulator:
         if buffer.partition == self._sticky_partition:
             self.sticky = batch if batch.builder is None else None
         return batch, batch.count - 1
+
+    def take_values(self, records: deque[Any]) -> None:
+        """Move the leading `bytes` items of `records` into the `sticky` batch while they fit."""
+        batch = self.sticky
+        while batch is not None and records and type(records[0]) is bytes:
+            size_bytes = batch.size_bytes + len(records[0]) + RECORD_OVERHEAD_BYTES
+            if size_bytes > self.options.batch_bytes:
+                break
+            batch.size_bytes = size_bytes
+            batch.values.append(records.popleft())
 
     def partition_key(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
         """Return the message group or deduplication id by which to partition a keyless queue record, if any."""

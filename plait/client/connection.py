@@ -211,7 +211,8 @@ class Connection:
 
         Requires `up`. The callback may run outside any task and must not block.
         """
-        assert self._core is not None and self._transport is not None, "posted without a connection"
+        assert self._core is not None, "posted without a connection"
+        assert self._transport is not None, "set together with the core"
         self._core.request(request, callback, payload)
         self._transport.write_soon()
 

@@ -648,15 +648,14 @@ class Consumer:
         if not self._closed and not self._stopped:
             attachment.connection.check_usable()
         await checkpoint()
-        idle_at_s = attachment.connection.loop.time() + self._idle_timeout_s
+        now_s = attachment.connection.loop.time
+        idle_at_s = now_s() + self._idle_timeout_s
         while not self._closed and not self._stopped:
             if attachment.has_message():
                 return True
             if self._idle_timeout_s == math.inf or not attachment.confirmed:
                 await attachment.wait()
-                idle_at_s = (
-                    attachment.connection.loop.time() + self._idle_timeout_s
-                )  # an outage is not an empty queue
+                idle_at_s = now_s() + self._idle_timeout_s  # an outage is not an empty queue
                 continue
             with anyio.CancelScope(deadline=idle_at_s) as idle:
                 await attachment.wait()
