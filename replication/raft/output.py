@@ -46,7 +46,7 @@ class Output:
         self.install: SnapshotOffer | None = None
         """A snapshot to fetch and install. The driver then calls `installed` or `install_failed`."""
         self.checkpoint = False
-        """Whether to snapshot the applied state, because a follower needs a snapshot that covers damaged entries."""
+        """Whether to take a snapshot, because a follower needs one that covers damaged entries."""
         self.commit = commit
         """The commit index. The driver applies entries up to it and calls `applied`."""
         self.reads: list[tuple[int, int]] = []
