@@ -29,6 +29,7 @@ class Listener(ABC):
     """
 
     protocol: ClassVar[str]
+    logger_name: ClassVar[str]
     handshake: ClassVar[str]
     """The name of the protocol's first request, for error messages."""
 
@@ -54,7 +55,7 @@ class Listener(ABC):
         self._stopping = trio.Event()
         self._stopped = trio.Event()
         self._empty: trio.Event | None = None
-        self._log = structlog.get_logger(f"plait.gateways.{self.protocol}")
+        self._log = structlog.get_logger(self.logger_name)
 
     async def start(self) -> tuple[str, int]:
         """Listen, and return the (host, port) that clients can connect to. Raises OSError."""

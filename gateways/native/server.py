@@ -15,6 +15,7 @@ from replication.runtime.environment import Environment
 
 class NativeGateway(Listener):
     protocol = "native"
+    logger_name = "plait.gateways.native"
     handshake = "HELLO"
     limits: GatewayLimits
     counters: Counters
