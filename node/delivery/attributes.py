@@ -212,9 +212,7 @@ class AttributeIndex:
             orderings.append(Ordering(*each))
             if len(orderings) % STEP_ITEMS == 0:
                 yield
-        yield from index._orderings.fill_in_steps(
-            (first, last, orderings[at]) for first, last, at in unpack_runs(numbered)
-        )
+        yield from index._orderings.fill_in_steps(_ordering_runs(numbered, orderings))
         for number, (first, last, ordering) in enumerate(index._orderings):
             index.records += last - first + 1
             if ordering.group:
@@ -229,3 +227,8 @@ def _snapshot(ordering: FrozenRuns[Ordering], schedule: Steps[bytes], expiry: St
     numbers = {each: number for number, each in enumerate(table)}
     runs = yield from ordering.packed(numbers.__getitem__)
     return [(yield from pack_rows(table)), runs, (yield from schedule), (yield from expiry)]
+
+
+def _ordering_runs(numbered: bytes, orderings: list[Ordering]) -> Iterator[tuple[int, int, Ordering]]:
+    for first, last, at in unpack_runs(numbered):
+        yield first, last, orderings[at]

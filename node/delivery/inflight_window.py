@@ -103,15 +103,18 @@ class InflightWindow:
                 yield
             if number % STEP_ITEMS == 0:
                 yield
-        self.leases = yield from LeaseIndex.from_runs(
-            (first, last, state.lease_id, state.consumer)
-            for first, last, state in self.states
-            if state.kind == LEASED
-        )
-        runs = ((first, state.until_ms) for first, _, state in self.states)
-        self._deadlines = yield from SortedInts.build(
-            until_ms << OFFSET_BITS | first for first, until_ms in runs if until_ms < NEVER_MS
-        )
+        self.leases = yield from LeaseIndex.from_runs(self._leased_runs())
+        self._deadlines = yield from SortedInts.build(self._deadline_keys())
+
+    def _leased_runs(self) -> Iterator[tuple[int, int, int, str]]:
+        for first, last, state in self.states:
+            if state.kind == LEASED:
+                yield first, last, state.lease_id, state.consumer
+
+    def _deadline_keys(self) -> Iterator[int]:
+        for first, _, state in self.states:
+            if state.until_ms < NEVER_MS:
+                yield state.until_ms << OFFSET_BITS | first
 
     def _rebuild_chunks(self, first: int, last: int) -> Iterator[Range]:
         """Split first..last into ranges small enough to index without blocking the event loop."""

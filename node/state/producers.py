@@ -168,7 +168,7 @@ class ProducerTable:
         now = [
             (key, each.epoch, each.last_active_ms, tuple(each.batches)) for key, each in self._producers.items()
         ]
-        rows = ((*fields, *chain.from_iterable(batches)) for *fields, batches in now)
+        rows = map(_flat_row, now)
         return gather_steps([SNAPSHOT_FORMAT if len(now) > CHUNK_ROWS else 1, pack_rows(rows)])
 
     @classmethod
@@ -288,3 +288,7 @@ class SpeculativeProducers:
             proposed.popleft()
             if not proposed:
                 del self._proposed[producer_id]
+
+
+def _flat_row(row: tuple[Any, ...]) -> tuple[Any, ...]:
+    return (*row[:-1], *chain.from_iterable(row[-1]))

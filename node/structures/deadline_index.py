@@ -140,10 +140,12 @@ class DeadlineIndex:
             table.records += last - first + 1
             if number % STEP_ITEMS == 0:
                 yield
-        table._queue = yield from SortedInts.build(
-            deadline_ms << OFFSET_BITS | first for first, _, deadline_ms in table._times
-        )
+        table._queue = yield from SortedInts.build(table._queue_keys())
         return table
+
+    def _queue_keys(self) -> Iterator[int]:
+        for first, _, deadline_ms in self._times:
+            yield deadline_ms << OFFSET_BITS | first
 
     def _enqueue(self, offset: int, deadline_ms: int) -> None:
         self._queue.add(deadline_ms << OFFSET_BITS | offset)

@@ -54,7 +54,13 @@ class Record:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Record):
             return NotImplemented
-        return all(getattr(self, name) == getattr(other, name) for name in self.__slots__)
+        return self._fields() == other._fields()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Record, self._fields()  # by default, a compiled class cannot be pickled or copied
+
+    def _fields(self) -> tuple[object, ...]:
+        return self.offset, self.timestamp_ms, self.key, self.value, self._headers
 
     __hash__ = None  # type: ignore[assignment]  # unhashable
 

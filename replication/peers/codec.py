@@ -49,7 +49,7 @@ KINDS: tuple[type[Any], ...] = (
 
 _APPEND = KINDS.index(Append) + 1
 _SHAPES: dict[int, list[type]] = {
-    tag: [int, int, *(bool if field.type == "bool" else int for field in fields(kind))]
+    tag: [int, int, *(bool if field.type in ("bool", bool) else int for field in fields(kind))]
     for tag, kind in enumerate(KINDS, 1)
 }
 _SHAPES[_APPEND] = [int] * 11  # tag, group, 7 fields, count of entries, their bytes
