@@ -5,9 +5,10 @@
 #
 # The broker listens on all container addresses without client authentication, which requires --insecure.
 # Publish its port only on trusted interfaces. See docker-compose.yml for a three-node cluster.
-# PYTHON_IMAGE can be any image with Python 3.11 or newer and pip.
+# PYTHON_IMAGE can be any image with Python 3.11 or newer and pip. Unless it is based on Debian or has a C compiler,
+# also pass --build-arg COMPILE=0.
 
-ARG PYTHON_IMAGE=python:3.11-slim
+ARG PYTHON_IMAGE=python:3.15-slim
 
 FROM ${PYTHON_IMAGE} AS build
 # Optional package index, used only in the build stage
@@ -15,17 +16,22 @@ ARG PIP_INDEX_URL
 ARG PIP_EXTRA_INDEX_URL
 ARG PIP_TRUSTED_HOST
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
+ARG COMPILE=1
+RUN if [ "$COMPILE" = 1 ] && ! command -v gcc; then \
+        apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev; \
+    fi
 RUN python3 -m venv --without-pip /opt/plait
 WORKDIR /source
 COPY constraints.txt ./
 ENV PIP_CONSTRAINT=/source/constraints.txt PIP_BUILD_CONSTRAINT=/source/constraints.txt
 COPY pyproject.toml README.md LICENSE CHANGELOG.md ./
+COPY compilation compilation
 COPY plait plait
 COPY replication replication
 COPY cluster cluster
 COPY node node
 COPY gateways gateways
-RUN python3 -m pip wheel --no-deps --wheel-dir /wheels .
+RUN env "PLAIT_COMPILE=$COMPILE" python3 -m pip wheel --no-deps --wheel-dir /wheels .
 RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile /wheels/plait-*.whl \
     && /opt/plait/bin/python3 -m compileall -q /opt/plait/lib
 

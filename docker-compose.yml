@@ -15,7 +15,7 @@ x-node: &node
   build:
     context: .
     args:
-      PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim}
+      PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim}
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true

@@ -379,9 +379,12 @@ def _with_fixed_port(address: Address | None) -> Address | None:
 def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
     """Write the bound addresses to --ready-file, if set, and print the startup banner."""
     import msgspec
+    import structlog
 
     from plait.version import __version__
+    from replication.runtime import actor
 
+    build = "pure Python" if actor.__file__.endswith(".py") else "compiled"
     data = os.path.abspath(settings.data)
     cluster_id, node_id = node.broker.cluster_id, node.broker.node_id
     if settings.ready_file:
@@ -392,6 +395,7 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
             "cluster_id": cluster_id,
             "node_id": node_id,
             "data": data,
+            "build": build,
         }
         temp_path = f"{settings.ready_file}.{os.getpid()}.tmp"
         with open(temp_path, "wb") as file:
@@ -400,10 +404,13 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
     if settings.log.format == "console":
         print(
             f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
-            f"  native  {native}\n  http    {http or 'none'}\n  data    {data}\nStop it with Ctrl-C.",
+            f"  native  {native}\n  http    {http or 'none'}\n  data    {data}\n  build   {build}\n"
+            "Stop it with Ctrl-C.",
             file=sys.stderr,
             flush=True,
         )
+    else:
+        structlog.get_logger("plait.serve").info("started", version=__version__, build=build)
 
 
 def _remove_ready_file(settings: Settings) -> None:

@@ -21,7 +21,7 @@ from plait.config.values import BOOLEANS, format_size, parse_seconds, parse_size
 from plait.wire.addresses import PORT_MAX, split_address
 
 VARIABLE_PREFIX = "PLAIT_"
-VARIABLES_OF_OTHERS = frozenset({"CONFIG", "SERVER", "NAMESPACE", "PROFILE"})
+VARIABLES_OF_OTHERS = frozenset({"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE"})
 """PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(
     r"PLAIT(_.*)?_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP)(_.*)?)|PLAIT_ENV_.*"

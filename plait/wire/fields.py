@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from itertools import chain
 from typing import Any, Generic, TypeVar
 
@@ -152,16 +152,16 @@ def ranges(names: str, max_items: int) -> Check:
     return check
 
 
-@dataclass(frozen=True, slots=True)
 class Layout(Generic[T]):
     """The schema that converts a message's field list to a dataclass."""
 
-    word: str
-    """The message's name in errors."""
-    kind: type[T]
-    checks: tuple[tuple[str, Check], ...]
-    optional: int = 0
-    """Number of trailing fields that may be omitted, because later versions added them with defaults."""
+    def __init__(self, word: str, kind: type[T], checks: tuple[tuple[str, Check], ...], optional: int = 0) -> None:
+        self.word = word
+        """The message's name in errors."""
+        self.kind = kind
+        self.checks = checks
+        self.optional = optional
+        """Number of trailing fields that may be omitted, because later versions added them with defaults."""
 
     def read(self, values: Sequence[Any]) -> T:
         """Validate the values and build the dataclass. Raises BadRequest naming the invalid field."""

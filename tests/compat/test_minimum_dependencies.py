@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import tomllib
@@ -29,6 +30,7 @@ def test_broker_sdk_and_cli_work_with_minimum_versions(tmp_path):
     subprocess.run(
         [sys.executable, "-m", "pip", "--python", python, "install", "--no-compile", ROOT, *minimum_versions()],
         check=True,
+        env=os.environ | {"PLAIT_COMPILE": "0"},
     )
     (site_packages,) = tmp_path.glob("venv/lib/python*/site-packages")
     installed = Version(site_packages, python)

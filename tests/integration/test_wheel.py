@@ -15,6 +15,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
+COMPILED_WHEEL = os.environ.get("TEST_WHEEL", "")
 COMMAND_S = 120
 """Timeout for one command."""
 
@@ -51,13 +52,16 @@ def clean_environment() -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel of this checkout."""
+    """The wheel that `scripts/verify compiled` built, or else a pure Python wheel of this checkout."""
+    if COMPILED_WHEEL:
+        return Path(COMPILED_WHEEL)
     folder = tmp_path_factory.mktemp("wheel")
     subprocess.run(
         [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", folder, ROOT],
         check=True,
         capture_output=True,
         timeout=COMMAND_S,
+        env=clean_environment() | {"CC": str(folder / "no-compiler")},
     )
     (built,) = folder.glob("*.whl")
     return built
@@ -98,7 +102,9 @@ def broker(installed: Installed, folder: Path) -> Iterator[str]:
             if "is ready" in line:
                 break
         assert ready_file.exists(), "".join(said)
-        yield json.loads(ready_file.read_text())["native"]
+        ready = json.loads(ready_file.read_text())
+        assert ready["build"] == ("compiled" if COMPILED_WHEEL else "pure Python")
+        yield ready["native"]
         process.terminate()
         _, rest = process.communicate(timeout=COMMAND_S)
         assert process.returncode == 0, rest
@@ -131,6 +137,13 @@ def test_the_wheel_holds_the_whole_server_and_no_tests(installed: Installed) -> 
 def test_the_servers_packages_cannot_be_imported_by_others(installed: Installed) -> None:
     ask = "import importlib.util as u, plait; print([n for n in {} if u.find_spec(n)])"
     assert installed.run("python", "-c", ask.format(SERVER_PACKAGES)).strip() == "[]"
+
+
+def test_the_sdk_loads_nothing_of_the_server(installed: Installed) -> None:
+    ask = "import plait; plait.connect, plait.blocking; print(open('/proc/self/maps').read())"
+    mapped = installed.run("python", "-c", ask)
+    assert ("/plait/wire/" in mapped) == bool(COMPILED_WHEEL)
+    assert "/plait/_server/" not in mapped
 
 
 def test_broker_runs_from_the_wheel_and_persists_data(installed: Installed, tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ def filled(text: str) -> str:
 def variables(node: str) -> dict[str, str]:
     """What a node is told, by its service and by its image."""
     told = {name: filled(value) for name, value in COMPOSE["services"][node]["environment"].items()}
-    image = dict(re.findall(r"(PLAIT_\w+)=(\S+)", DOCKERFILE))
+    image = dict(re.findall(r"(PLAIT_\w+)=(\S+)", DOCKERFILE.rpartition("\nFROM ")[2]))
     return {**image, **told}
 
 
@@ -87,7 +87,7 @@ def test_image_copies_existing_files_and_runs_as_non_root() -> None:
             assert f"!{name}\n" in (ROOT / ".dockerignore").read_text()
     assert "\nUSER 10001:10001\n" in DOCKERFILE
     assert DOCKERFILE.startswith("#")
-    assert "\nARG PYTHON_IMAGE=python:3.11-slim\n" in DOCKERFILE
+    assert "\nARG PYTHON_IMAGE=python:3.15-slim\n" in DOCKERFILE
     assert '\nENTRYPOINT ["plait", "serve"]\n' in DOCKERFILE
     assert "\nVOLUME /data\n" in DOCKERFILE
 

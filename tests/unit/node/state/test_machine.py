@@ -189,3 +189,10 @@ def test_restore_replaces_existing_state() -> None:
     behind.state.restore(ahead.state.snapshot())
     assert behind.state.snapshot() == ahead.state.snapshot()
     assert behind.state.live_entries() == ahead.state.live_entries()
+
+
+def test_adopt_takes_every_attribute() -> None:
+    state, other = PartitionState(is_queue=False), PartitionState(is_queue=True)
+    vars(other).update((name, object()) for name in list(vars(other)))
+    state.adopt(other)
+    assert vars(state) == vars(other)
