@@ -20,7 +20,7 @@ from setuptools import Distribution
 HERE = Path(__file__).parent
 
 LIBRARIES = {
-    "node._routing": ("node/routing/", "node/broker/", "node/groups/", "node/partition/", "node/dispatch/"),
+    "node._routing": ("node/routing/", "node/groups/", "node/partition/", "node/dispatch/"),
     "replication._all": ("replication/",),
     "node._state": ("node/", "cluster/"),
     "gateways._all": ("gateways/",),

@@ -81,8 +81,8 @@ PENDING_RUNS_MAX = 1_000
 SOFTLY_DELIVERED = RecordState(RETURNED, 1, 0)
 """The state that tracing shows for a record acked under an unreplicated lease, whose consumer is unknown."""
 
-LeaseItem = tuple[int, int, int]
-"""(lease id, first offset, last offset) of records that a consumer settles."""
+LeaseItem = Sequence[int]
+"""(lease id, first offset, last offset) of records that a consumer settles. A list if decoded from the log."""
 
 Leased = tuple[int, int, int]
 """(first offset, last offset, delivery count) of leased records."""

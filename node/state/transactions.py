@@ -21,7 +21,7 @@ from node.delivery.history import ABORTED, ACKED, DUPLICATE
 from node.delivery.subscription import Settled, SharedSubscription
 from node.state.dedup import DedupTable
 from node.structures.packed_ranges import PackedRanges
-from node.structures.ranges import Range, count, extend, normalize
+from node.structures.ranges import Range, extend, normalize
 from plait.wire.errors import BadRequest, Overloaded, PlaitError, TransactionAborted
 from plait.wire.header import BatchHeader
 from replication.machine.interface import Steps, gather_steps
@@ -344,7 +344,7 @@ class Transactions:
                 [(first, last, when_ms) for first, last, when_ms in delayed],
                 [(name, offset, until) for name, offset, until in dedup_ids],
                 {name: [(first, last) for first, last in ranges] for name, ranges in acked},
-                count(records),
+                sum(last - first + 1 for first, last in records),
                 *state,
             )
             for producer_id, epoch, opened_ms, until_ms, records, delayed, dedup_ids, acked, *state in rows

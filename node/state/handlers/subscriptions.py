@@ -9,7 +9,6 @@ from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
 from node.state.handlers.interface import State
 from node.state.subscriptions import NO_FILTER, TopicSubscription
-from node.structures.ranges import Range
 
 
 def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int) -> None:
@@ -73,7 +72,7 @@ def apply_filter(
     subscription_id: int,
     first: int,
     end: int,
-    unmatched: list[Range],
+    unmatched: list[list[int]],
 ) -> bool:
     subscription = _find(state, name, subscription_id)
     if subscription is None or subscription.filtered_until != first:
