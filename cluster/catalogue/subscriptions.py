@@ -14,6 +14,7 @@ from typing import Any
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.names import check_subscription_name
 from cluster.model.subscription_commands import (
+    ChangeSubscription,
     ExpireSubscription,
     RegisterConsumer,
     Subscribe,
@@ -25,6 +26,7 @@ from cluster.model.subscription_settings import (
     SubscriptionSettings,
     check_same,
     non_default_settings,
+    subscription_settings_changed,
     subscription_settings_from,
 )
 from plait.wire.errors import LimitReached, NotFound, SettingInvalid, WrongKind
@@ -54,6 +56,8 @@ class Subscription:
     """Consumers in registration order. Tracked only for ephemeral subscriptions."""
     registrations: int = 0
     """Number of consumers ever registered."""
+    settings_version: int = 0
+    """The catalogue version that last changed the settings, or 0 if none has."""
 
     def to_snapshot(self) -> list[Any]:
         return [
@@ -65,13 +69,14 @@ class Subscription:
             self.created_ms,
             list(self.consumers),
             self.registrations,
+            *([self.settings_version] if self.settings_version else ()),  # as older nodes expect
         ]
 
 
 def subscription_from(row: Sequence[Any]) -> Subscription:
-    number, topic_id, name, settings, partitions, created_ms, consumers, registrations = row
+    number, topic_id, name, settings, partitions, created_ms, consumers, *numbers = row
     given = subscription_settings_from(settings)
-    return Subscription(number, topic_id, name, given, partitions, created_ms, tuple(consumers), registrations)
+    return Subscription(number, topic_id, name, given, partitions, created_ms, tuple(consumers), *numbers)
 
 
 class Subscriptions:
@@ -109,6 +114,8 @@ class Subscriptions:
         match command:
             case Subscribe():
                 return self._subscribe(command, version)
+            case ChangeSubscription():
+                return self._change(command, version)
             case Unsubscribe(topic, name):
                 return self._remove(self._find(topic, name))
             case RegisterConsumer():
@@ -138,8 +145,7 @@ class Subscriptions:
             check_same(command.name, existing.settings, command.settings)
             return 0
         settings = subscription_settings_from(command.settings)
-        if settings.dead_letter == topic.name:
-            raise SettingInvalid(f"setting dead_letter: {topic.name} cannot receive its own dead letters")
+        _check_dead_letter(topic.name, settings)
         if len(self.of_topic(topic.topic_id)) >= SUBSCRIPTIONS_TOPIC_MAX or len(self._by_id) >= SUBSCRIPTIONS_MAX:
             raise LimitReached(
                 f"{command.name} was not created: a topic has at most {SUBSCRIPTIONS_TOPIC_MAX} shared "
@@ -148,6 +154,14 @@ class Subscriptions:
         return self._store(
             Subscription(version, topic.topic_id, command.name, settings, len(topic.groups), command.log_time_ms)
         )
+
+    def _change(self, command: ChangeSubscription, version: int) -> int:
+        existing = self._find(command.topic, command.name)
+        settings = subscription_settings_changed(existing.settings, command.settings)
+        _check_dead_letter(command.topic, settings)
+        if settings == existing.settings:
+            return 0
+        return self._store(replace(existing, settings=settings, settings_version=version))
 
     def _register_consumer(self, command: RegisterConsumer, is_live: IsLive) -> int:
         subscription = self._by_id.get(command.subscription_id)
@@ -214,3 +228,8 @@ class Subscriptions:
         self._ephemeral.clear()
         for row in rows:
             self._store(subscription_from(row))
+
+
+def _check_dead_letter(topic: str, settings: SubscriptionSettings) -> None:
+    if settings.dead_letter == topic:
+        raise SettingInvalid(f"setting dead_letter: {topic} cannot receive its own dead letters")

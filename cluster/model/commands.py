@@ -13,8 +13,13 @@ from typing import Any, get_origin, get_type_hints
 import cbor2
 
 from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, Definition
-from cluster.model.features import DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FIRST_FEATURE
-from cluster.model.subscription_commands import SUBSCRIPTION_NUMBERS, SubscriptionCommand
+from cluster.model.features import (
+    ACCOUNTING_FEATURE,
+    DEFINITIONS_FEATURE,
+    EXTENDED_OPERATIONS_FEATURE,
+    FIRST_FEATURE,
+)
+from cluster.model.subscription_commands import SUBSCRIPTION_NUMBERS, ChangeSubscription, SubscriptionCommand
 from cluster.model.topic_settings import feature_of_settings
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
@@ -244,6 +249,8 @@ def feature_of(command: Command) -> int:
     """Return the feature level required to propose a command."""
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
+    if isinstance(command, ChangeSubscription):
+        return ACCOUNTING_FEATURE
     if isinstance(command, ChangeTopic | ActivateFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
         return EXTENDED_OPERATIONS_FEATURE
     return DEFINITIONS_FEATURE if type(command) in NUMBERS else FIRST_FEATURE

@@ -18,6 +18,16 @@ class Subscribe:
 
 
 @dataclass(frozen=True, slots=True)
+class ChangeSubscription:
+    """Change the dead-letter settings of a shared subscription."""
+
+    topic: str
+    name: str
+    settings: Mapping[str, Any] = field(hash=False)
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class Unsubscribe:
     """Delete a shared subscription and its backlog."""
 
@@ -59,11 +69,14 @@ class ExpireSubscription:
     log_time_ms: int
 
 
-SubscriptionCommand = Subscribe | Unsubscribe | RegisterConsumer | UnregisterConsumer | ExpireSubscription
+SubscriptionCommand = (
+    Subscribe | ChangeSubscription | Unsubscribe | RegisterConsumer | UnregisterConsumer | ExpireSubscription
+)
 SUBSCRIPTION_NUMBERS: dict[type[Any], int] = {
     Subscribe: 35,
     Unsubscribe: 36,
     RegisterConsumer: 37,
     UnregisterConsumer: 38,
     ExpireSubscription: 39,
+    ChangeSubscription: 40,
 }

@@ -1,7 +1,7 @@
 """Settings of shared subscriptions.
 
-Settings are fixed at creation. Subscribing again with different values fails, except that the start position is
-ignored.
+Only the dead-letter settings can change. Subscribing again with different values fails, except that the start
+position is ignored.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
+_CHANGEABLE = ("max_deliveries", "dead_letter")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,15 +59,29 @@ def non_default_settings(settings: SubscriptionSettings) -> dict[str, Any]:
     return given
 
 
+def subscription_settings_changed(
+    existing: SubscriptionSettings, given: Mapping[str, Any]
+) -> SubscriptionSettings:
+    """Return a copy of the settings with `given` applied. Raises SettingInvalid."""
+    for name in given:
+        if name not in _CHANGEABLE:
+            raise SettingInvalid(
+                f"only {' and '.join(_CHANGEABLE)} of a subscription can be changed, not {name!r:.100}; "
+                "nothing was changed"
+            )
+    return subscription_settings_from(non_default_settings(existing) | dict(given))
+
+
 def check_same(name: str, existing: SubscriptionSettings, given: Mapping[str, Any]) -> None:
     """Raise AlreadyExists if a given setting, other than the start position, differs from the existing one."""
     requested = subscription_settings_from(given)
     for key in given:
         current, other = getattr(existing, key), getattr(requested, key)
         if key not in _CREATION_ONLY and current != other:
+            fix = "change it with `plait subscription set`" if key in _CHANGEABLE else "choose another name"
             raise AlreadyExists(
                 f"subscription {name} exists with other settings: {key} is {current!r}, not {other!r}; "
-                "nothing was changed: leave it out, or choose another name"
+                f"nothing was changed: leave it out, or {fix}"
             )
 
 

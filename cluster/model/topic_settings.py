@@ -265,8 +265,7 @@ def check_applicable(kind: str, values: Mapping[str, Any]) -> None:
     for name in SUBSCRIPTION_ONLY:
         if kind == "topic" and values.get(name) is not None:
             raise SettingInvalid(
-                f"setting {name} applies to shared subscriptions, not to the topic; set it on each "
-                "subscription at creation"
+                f"setting {name} applies to shared subscriptions, not to the topic; set it on each subscription"
             )
 
 
@@ -329,7 +328,8 @@ def _unknown(kind: Kind, name: object) -> str:
     other: Kind = "queue" if kind == "topic" else "topic"
     if name in known_settings(other):
         return f"setting {name} applies to a {other}, not to a {kind}"
-    suggestions = get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
+    with_unit = [each for each in known_settings(kind) if each == f"{name.removesuffix('_s')}_ms"]
+    suggestions = with_unit or get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
     hint = (
         f"did you mean {suggestions[0]}?"
         if suggestions

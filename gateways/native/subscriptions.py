@@ -1,4 +1,4 @@
-"""Handlers for topic subscriptions: SUBSCRIBE, UNSUBSCRIBE, SEEK and POSITION."""
+"""Handlers for topic subscriptions: SUBSCRIBE, CHANGE_SUBSCRIPTION, UNSUBSCRIBE, SEEK and POSITION."""
 
 from __future__ import annotations
 
@@ -12,6 +12,14 @@ def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -
     names = session.namespace
 
     promise = session.broker.subscriptions.subscribe(
+        names.qualify(request.name), names.qualify(request.subscription), names.qualify_settings(request.settings)
+    )
+    session.reply(request.correlation, promise)
+
+
+def change(session: Session, request: subscribing.ChangeSubscription, _: memoryview) -> None:
+    names = session.namespace
+    promise = session.broker.subscriptions.change(
         names.qualify(request.name), names.qualify(request.subscription), names.qualify_settings(request.settings)
     )
     session.reply(request.correlation, promise)
@@ -60,6 +68,7 @@ def position(session: Session, request: subscribing.Position, _: memoryview) -> 
 
 HANDLERS: dict[int, Handler] = {
     subscribing.SUBSCRIBE: subscribe,
+    subscribing.CHANGE_SUBSCRIPTION: change,
     subscribing.UNSUBSCRIBE: unsubscribe,
     subscribing.SEEK: seek,
     subscribing.POSITION: position,

@@ -1,4 +1,4 @@
-"""Topic subscriptions: create, delete, seek, attach and filtered fetch.
+"""Topic subscriptions: create, change, delete, seek, attach and filtered fetch.
 
 The catalogue tracks the consumers of a non-durable subscription and deletes it when the last one cancels. If dead
 letters are pending, ephemeral_subscriptions.py deletes it after they have drained.
@@ -17,10 +17,21 @@ from msgspec import convert
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.names import check_subscription_name
-from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer, Unsubscribe
-from cluster.model.subscription_settings import non_default_settings, subscription_settings_from
+from cluster.model.subscription_commands import (
+    ChangeSubscription,
+    RegisterConsumer,
+    Subscribe,
+    UnregisterConsumer,
+    Unsubscribe,
+)
+from cluster.model.subscription_settings import (
+    SubscriptionSettings,
+    non_default_settings,
+    subscription_settings_changed,
+    subscription_settings_from,
+)
 from node.broker.consumer import Attachment
 from node.broker.dead_letter_drain import DeadLetterProbe
 from node.broker.filtered_fetch import FetchFrom, fetch_filtered
@@ -69,6 +80,10 @@ class TopicSubscriptions:
         A subscription that starts at "end" receives everything published after this resolves.
         """
         return spawn_request(self._tasks, "subscribe", self._subscribe(topic, name, settings))
+
+    def change(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[SubscriptionInfo]:
+        """Change a shared subscription's settings. Resolves once every partition has applied them."""
+        return spawn_request(self._tasks, "change subscription", self._change(topic, name, settings))
 
     def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
         """Delete a subscription and notify its consumers. Rejects with NotFound."""
@@ -159,23 +174,26 @@ class TopicSubscriptions:
             await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
             topic = await self._resolver.find_or_refresh(name, "topic")
             try:
-                description = await self._sync_partitions(topic, subscription)
-                target = settings.get("dead_letter")
-                return convert(
-                    description | check_dead_letter(self._metadata.catalogue, target, name, subscription),
-                    SubscriptionInfo,
-                )
+                return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
                 if not left:
                     raise
         raise AssertionError("unreachable")
 
-    async def _sync_partitions(self, topic: Topic, subscription: str) -> dict[str, Any]:
-        """Create the subscription in every partition. Raises NotFound."""
+    async def _change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
+        subscription_settings_changed(SubscriptionSettings(), settings)
+        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
+
+    async def _sync_partitions(self, topic: Topic, subscription: str, dead_letter: str | None) -> SubscriptionInfo:
+        """Create or update the subscription in every partition, and describe it. Raises NotFound."""
         found = self.find(topic, subscription)
         for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in topic.groups]:
             await pending.wait()
-        return describe_subscription(found)
+        missing = check_dead_letter(self._metadata.catalogue, dead_letter, topic.name, subscription)
+        return convert(describe_subscription(found) | missing, SubscriptionInfo)
 
     async def _unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
         if shared:

@@ -485,7 +485,7 @@ class SharedSubscription:
             if unseen == first:
                 return
             last = unseen - 1
-        if loss.blame == Blame.ALL or not self.rules.max_deliveries:
+        if loss.blame == Blame.ALL or not (self.rules.max_deliveries or self.rules.dead_letters):
             self.requeue(first, last, state, log_time_ms)
             return
         if self.leased_by(state.consumer) > 1:

@@ -1,6 +1,6 @@
 """Keeps a topic partition's shared subscriptions in sync with the catalogue.
 
-The leader creates missing subscriptions and removes deleted ones: when its term starts, when the catalogue
+The leader creates, configures and removes subscriptions: when its term starts, when the catalogue
 changes, and on request. Its catalogue may be stale, so it leaves newer subscriptions alone.
 """
 
@@ -24,12 +24,14 @@ from node.partition.dead_letter_mover import DeadLetterMover
 from node.partition.fetch import Locate, Located
 from node.partition.filter_scan import FilterScanner
 from node.partition.mailbox import Submit
+from node.partition.publish import Published
 from node.records.cache import RecordCache
 from node.records.entries import Command
 from node.records.filtering import matcher_of
 from node.state.dead_letter_outbox import DeadLetterSource
 from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
+from plait.wire.batch import read_header
 from plait.wire.errors import NotFound, NotLeader
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise, rejected, resolved
@@ -99,10 +101,36 @@ class SubscriptionSync:
                 self._delete(name, subscribed.subscription_id)
 
     def subscribe(self, subscription: Subscription) -> Promise[bool]:
-        """Create a subscription on this partition unless it exists.
+        """Create a subscription on this partition unless it exists, and apply any change of its settings.
 
         Rejects with NotLeader, NotFound if it has been deleted, or an error from looking up its start time.
         """
+        created = self._create(subscription)
+        if not subscription.settings_version:
+            return created
+        promise: Promise[bool] = Promise()
+        created.then(partial(self._configure, subscription, promise))
+        return promise
+
+    def _configure(self, subscription: Subscription, promise: Promise[bool], previous: Promise[Any]) -> None:
+        """Submit commands until the settings apply and no dead letters without a dead-letter queue remain."""
+        number, version = subscription.subscription_id, subscription.settings_version
+        found = self._state.topic_subscriptions.get(subscription.name)
+        if previous.error is not None:
+            promise.reject(previous.error)
+        elif (
+            found is not None
+            and found.subscription_id == number
+            and (found.outbox.target.version < version or (found.outbox and not found.outbox.target.queue))
+        ):
+            changed = _rules_of(subscription), subscription.settings.dead_letter or "", version
+            submitted = self._submit([Command.CONFIGURE_SUBSCRIPTION, subscription.name, number, *changed])
+            submitted.then(partial(self._configure, subscription, promise))
+        else:
+            self._start_tasks(subscription)
+            promise.resolve(True)
+
+    def _create(self, subscription: Subscription) -> Promise[bool]:
         number = subscription.subscription_id
         found = self._state.topic_subscriptions.get(subscription.name)
         if found is not None and found.subscription_id >= number:
@@ -112,15 +140,13 @@ class SubscriptionSync:
         if promise is None and self._is_deleted(subscription):
             promise = rejected(NotFound(f"subscription {subscription.name} was deleted; nothing was done"))
         if promise is None:
-            settings = subscription.settings
-            rules = Rules(settings.max_deliveries or 0, settings.dead_letter is not None)
             command = [
                 Command.CREATE_SUBSCRIPTION,
                 subscription.name,
                 number,
                 0,
-                list(rules),
-                settings.filter is not None,
+                _rules_of(subscription),
+                subscription.settings.filter is not None,
             ]
             promise = self._in_flight[number] = self._submit_with_offset(command, *self._start_of(subscription))
             promise.then(partial(self._on_subscribed, subscription))
@@ -230,23 +256,31 @@ class SubscriptionSync:
             )
             # Consumers may have attached before the local catalogue had the subscription.
             self._scanners[number].poll(self._dispatcher.consumer_count(subscription.name) > 0)
-        if target is not None and number not in self._movers:
+        if (target or subscribed.outbox.target.queue) and number not in self._movers:
+            epoch = 0
+
+            def send(queue: str, source: int, batch: bytes) -> Promise[Published]:
+                nonlocal epoch
+                epoch = read_header(batch).producer_epoch
+                return context.send_dead_letters(queue, source, batch)
+
             group = (number << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
             mover = self._movers[number] = DeadLetterMover(
                 DeadLetterSource(topic.name, group, subscription.name),
-                target,
+                "" if subscription.settings_version else target or "",  # after a change, the log names it
                 subscribed,
                 RecordCache(self._log, context.tasks),
                 context.tasks,
                 context.clock,
-                context.send_dead_letters,
-                partial(self._on_dead_lettered, subscription.name, number),
+                send,
+                lambda moved: self._on_dead_lettered(subscription.name, number, moved, epoch),
             )
             mover.set_term(self._term)
 
-    def _on_dead_lettered(self, name: str, number: int, moved: Range) -> Promise[None]:
+    def _on_dead_lettered(self, name: str, number: int, moved: Range, epoch: int) -> Promise[None]:
         self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
-        return self._submit([Command.TOPIC_DEAD_LETTERED, name, number, *moved])
+        optional = [epoch] if self._context.features() >= ACCOUNTING_FEATURE else []
+        return self._submit([Command.TOPIC_DEAD_LETTERED, name, number, *moved, *optional])
 
     def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
         command = Command.DROP_UNDECODABLE if self._context.features() >= ACCOUNTING_FEATURE else Command.ACK
@@ -260,6 +294,10 @@ class SubscriptionSync:
     def _warn_on_error(self, done: Promise[bool]) -> None:
         if done.error is not None and not isinstance(done.error, NotLeader):
             _logger.warning("subscription waits", partition=self._name, error=str(done.error))
+
+
+def _rules_of(subscription: Subscription) -> list[Any]:
+    return list(Rules(subscription.settings.max_deliveries or 0, subscription.settings.dead_letter is not None))
 
 
 def _offset_of(start: str | int) -> int:

@@ -118,7 +118,9 @@ class Command(IntEnum):
     FILTER = 38
     """(subscription, id, first, end, ranges): mark [first, end) as filtered, and drop the non-matching ranges."""
     TOPIC_DEAD_LETTERED = 39
-    """(subscription, id, first, last): like DEAD_LETTERED, for a topic's subscription."""
+    """(subscription, id, first, last, epoch): like DEAD_LETTERED, for a topic's subscription. The batch's producer
+    epoch is optional, and needs ACCOUNTING_FEATURE.
+    """
     PURGE = 20
     """(subscription, first, before, leased): drop a chunk of [first, before), including leases if `leased`."""
     CLAIM = 21
@@ -179,6 +181,10 @@ class Command(IntEnum):
     """
     REDELIVERED = 101
     """(subscription, number, target, first, last, refusals): like REDRIVEN, but the refused records stay."""
+    CONFIGURE_SUBSCRIPTION = 102
+    """(subscription, id, rules, dead-letter queue, catalogue version): like CONFIGURE and SET_DEAD_LETTER_TARGET,
+    for a topic's subscription. Settings older than the current ones are ignored.
+    """
 
 
 COMMANDS_SINCE: dict[int, int] = {
@@ -189,6 +195,7 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.END_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
     Command.DROP_UNDECODABLE: ACCOUNTING_FEATURE,
     Command.REDELIVER: ACCOUNTING_FEATURE,
+    Command.CONFIGURE_SUBSCRIPTION: ACCOUNTING_FEATURE,
     Command.REDELIVERED: ACCOUNTING_FEATURE,
     Command.COMPACT: EXTENDED_OPERATIONS_FEATURE,
     Command.COMPACTED: EXTENDED_OPERATIONS_FEATURE,

@@ -112,6 +112,12 @@ class Outbox:
         # The first recorded target keeps the producer id, since it may already have received batches.
         self.target = DeadLetterTarget(queue, before.number + (1 if before.queue or not queue else 0), version)
 
+    def set_subscription_target(self, queue: str, version: int) -> None:
+        """Like `set_target`, but with a new epoch: a redrive finds the subscription by its producer id."""
+        if self.target.version and queue != self.target.queue:
+            self.epoch, self.moved = (self.epoch + 1) % EPOCHS, 0
+        self.target = DeadLetterTarget(queue, 0, version)
+
     def pop(self) -> Range:
         """Remove and return the oldest pending offset range, without counting it as sent."""
         first, last, _, _, error = self._waiting.popleft()

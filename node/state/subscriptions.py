@@ -12,7 +12,7 @@ from typing import Any
 from node.delivery.discard_counts import RETENTION
 from node.delivery.record_state import HELD, LEASED, UNDELIVERED, RecordState
 from node.delivery.subscription import SharedSubscription
-from node.state.dead_letter_outbox import Outbox
+from node.state.dead_letter_outbox import DeadLetterTarget, Outbox
 from node.structures.ranges import Range, normalize, subtract
 from node.structures.run_map import HIGHEST_OFFSET
 
@@ -81,15 +81,19 @@ class TopicSubscription:
 
     def snapshot(self) -> list[Any]:
         """Encode the state for a snapshot, except the delivery state in `shared`, which is stored separately."""
-        redriven = ([group, *last] for group, last in sorted(self.redriven.items()))
-        return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.filtered_until, *redriven]
+        redriven = [[group, *last] for group, last in sorted(self.redriven.items())]
+        optional = [list(self.outbox.target), redriven] if redriven or self.outbox.target.version else []
+        return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.filtered_until, *optional]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any], shared: SharedSubscription) -> TopicSubscription:
-        subscription_id, outbox, trimmed_records, filtered_until, *redriven = snapshot
+        subscription_id, outbox, trimmed_records, filtered_until, *optional = snapshot
         found = cls(subscription_id, shared, filtered_until)
         found.outbox, found.trimmed_records = Outbox.restored(outbox), trimmed_records
-        found.redriven = {group: (step, refusals) for group, step, refusals in redriven}
+        if optional:
+            target, redriven = optional
+            found.outbox.target = DeadLetterTarget(*target)
+            found.redriven = {group: (step, refusals) for group, step, refusals in redriven}
         return found
 
 

@@ -115,5 +115,6 @@ class Topic(Destination[source.Topic]):
     shared_subscription = make(source.Topic.shared_subscription, SharedSubscription)
     subscriptions = call(source.Topic.subscriptions)
     create_subscription = call(source.Topic.create_subscription)
+    change_subscription = call(source.Topic.change_subscription)
     delete_subscription = call(source.Topic.delete_subscription)
     seek_subscription = call(source.Topic.seek_subscription)

@@ -15,7 +15,7 @@ from plait.client.receive import Receivable
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
 from plait.wire.messages import Described, Empty, Listed, Positions, Subscriptions
-from plait.wire.subscribing import Seek, Subscribe, Unsubscribe
+from plait.wire.subscribing import ChangeSubscription, Seek, Subscribe, Unsubscribe
 
 if TYPE_CHECKING:
     from plait.client.connection import Connection
@@ -132,6 +132,13 @@ class SubscriptionAdmin:
         request = Subscribe(0, self.name, name, _settings(from_, options))
         return await _subscribe(self._connection, request)
 
+    async def change_subscription(self, name: str, /, **settings: Any) -> dict[str, Any]:
+        """Change a shared subscription's `max_deliveries` or `dead_letter`, even while in use. None removes one.
+
+        Returns its description once all partitions have applied the change. Raises NotFound or SettingInvalid.
+        """
+        return await _subscribe(self._connection, ChangeSubscription(0, self.name, name, plain_settings(settings)))
+
     def shared_subscription(self, name: str) -> SharedSubscription:
         """Return a handle for inspection: `await topic.shared_subscription("billing").pending()`.
 
@@ -190,7 +197,7 @@ class SubscriptionAdmin:
         return found[0]
 
 
-async def _subscribe(connection: Connection, request: Subscribe) -> dict[str, Any]:
+async def _subscribe(connection: Connection, request: Subscribe | ChangeSubscription) -> dict[str, Any]:
     description = (await connection.request(lambda: request, Described)).description
     warn_if_missing(description, request.subscription, request.settings)
     return description

@@ -16,6 +16,7 @@ UNSUBSCRIBE = 64
 SEEK = 65
 FETCH_MATCHING = 66
 POSITION = 67
+CHANGE_SUBSCRIPTION = 68
 
 
 @dataclass(slots=True)
@@ -27,6 +28,16 @@ class Subscribe(Request):
     subscription: str
     settings: dict[str, Any]
     """Fields of `SubscriptionSettings`. Omitted settings keep their existing or default values."""
+
+
+@dataclass(slots=True)
+class ChangeSubscription(Request):
+    """Change a shared subscription's `max_deliveries` or `dead_letter`. Null removes a setting."""
+
+    KIND = CHANGE_SUBSCRIPTION
+    name: str
+    subscription: str
+    settings: dict[str, Any]
 
 
 @dataclass(slots=True)
@@ -92,6 +103,7 @@ def _start(value: Any) -> Any:
 _MS = integer(-1, I63_MAX)
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("SUBSCRIBE", Subscribe, NAME, NAME, mapping()),
+    request("CHANGE_SUBSCRIPTION", ChangeSubscription, NAME, NAME, mapping()),
     request("UNSUBSCRIBE", Unsubscribe, NAME, NAME, boolean),
     request("SEEK", Seek, NAME, NAME, boolean, integer(-1, I31_MAX), _start, _MS),
     request("FETCH_MATCHING", FetchMatching, NAME, U31, U63, U31, U31, boolean, mapping()),

@@ -19,7 +19,7 @@ def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: l
         return last.spec.limit
     if not last.is_finished:
         return InUse(
-            f"a redrive is already running ({last.moved:,} messages moved, {last.waiting:,} in flight); "
+            f"a redrive is already running ({last.moved:,} moved, {last.waiting:,} in flight); "
             "wait for it to finish, or stop it"
         )
     state.redrive = last.next(request, state.start_offset, state.next_offset, state.backlog_records())

@@ -1,12 +1,13 @@
-"""Command handlers that create, delete, seek and filter a topic's shared subscriptions."""
+"""Command handlers that create, configure, delete, seek and filter a topic's shared subscriptions."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from node.delivery.discard_counts import SEEK, skipped_by_seek
+from node.delivery.discard_counts import DEAD_LETTER_UNSET, SEEK, skipped_by_seek
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
+from node.state.handlers.dead_letters import DISCARD_RUNS_MAX
 from node.state.handlers.interface import State
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 
@@ -40,6 +41,30 @@ def create(
     state.transactions.reset_subscription(name)
     state.subscriptions_changed = True
     return True
+
+
+def configure(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    name: str,
+    subscription_id: int,
+    rules: list[Any],
+    queue: str,
+    version: int,
+) -> None:
+    """Apply changed settings. Without a dead-letter queue, each call discards some pending dead letters."""
+    subscription = _find(state, name, subscription_id)
+    if subscription is None:
+        return
+    shared, outbox, budget = subscription.shared, subscription.outbox, DISCARD_RUNS_MAX
+    if version > outbox.target.version:
+        shared.rules = Rules(*rules)
+        outbox.set_subscription_target(queue, version)
+    while outbox and not outbox.target.queue and budget > 0:
+        dropped = outbox.pop()
+        budget -= max(1, shared.cost(*dropped))
+        shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
 def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: int) -> bool:
@@ -85,10 +110,20 @@ def apply_filter(
 
 
 def dead_lettered(
-    state: State, _: int, log_time_ms: int, name: str, subscription_id: int, first: int, last: int
+    state: State,
+    _: int,
+    log_time_ms: int,
+    name: str,
+    subscription_id: int,
+    first: int,
+    last: int,
+    epoch: int | None = None,
 ) -> bool:
     subscription = _find(state, name, subscription_id)
-    if subscription is None or not subscription.outbox.complete(first, last):
+    if subscription is None:
+        return False
+    # A batch for an earlier dead-letter queue used none of the current epoch's sequence numbers.
+    if not subscription.outbox.complete(first, last, sent=epoch in (None, subscription.outbox.epoch)):
         return False
     subscription.shared.finish_dead_letters(first, last)
     return True

@@ -60,6 +60,7 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.SUBSCRIBE: subscriptions.subscribe,
     Command.CREATE_SUBSCRIPTION: subscriptions.create,
     Command.DELETE_SUBSCRIPTION: subscriptions.delete,
+    Command.CONFIGURE_SUBSCRIPTION: subscriptions.configure,
     Command.SEEK: subscriptions.seek,
     Command.FILTER: subscriptions.apply_filter,
     Command.TOPIC_DEAD_LETTERED: subscriptions.dead_lettered,

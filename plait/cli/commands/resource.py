@@ -36,6 +36,17 @@ PARTITION_COLUMNS = {
         *("leader", "replicas", "caught_up", "failure"),
     ),
 }
+_DURATION_FLAGS = (
+    "lease",
+    "retention",
+    "tombstone",
+    "compact_lag",
+    "delay",
+    "message_ttl",
+    "dedup_window",
+    "expires",
+)
+"""The flags of `create` whose settings are named with the suffix "_ms"."""
 _DAMAGED_FIGURES = {"end": None, "backlog_records": warnings.DAMAGED, "backlog_bytes": None}
 
 
@@ -221,6 +232,10 @@ def parse_setting(text: str) -> tuple[str, Any]:
     if not equals or not key:
         raise ValueError(f"expected a setting as NAME=VALUE, got {text!r}")
     key = key.strip().replace("-", "_")
+    if key in _DURATION_FLAGS:
+        key += "_ms"
+        if value.isdigit() and int(value):
+            raise ValueError(f"{text} has no unit; write for example {value}s or {value}ms")
     if key == "dead_letter":  # a queue may be named 007 or yes
         return key, None if value == "none" else value
     try:
@@ -311,7 +326,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         name
             Queue or topic name.
         settings
-            NAME=VALUE pairs, using the names that `describe` shows. Durations and sizes may have units.
+            NAME=VALUE pairs, named as in `describe` or like the flags of `create`. Values may have units.
         """
         return change(options, kind, name, settings)
 

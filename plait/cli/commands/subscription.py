@@ -16,7 +16,12 @@ from plait.cli.commands.browse import (
     show_trace,
 )
 from plait.cli.commands.queue_admin import run_claim
-from plait.cli.commands.resource import format_discards, warn_missing_dead_letter_queue
+from plait.cli.commands.resource import (
+    format_discards,
+    format_setting,
+    parse_setting,
+    warn_missing_dead_letter_queue,
+)
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import NOT_GIVEN, Duration, Flag, HiddenAlias, Options, parse_position
 from plait.cli.common.output import print_json, print_table
@@ -111,6 +116,38 @@ def create(
         else:
             print(f"subscription {name} of topic {topic} is ready")
         await warn_missing_dead_letter_queue(client, dead_letter)
+
+    return with_client(options, work)
+
+
+@app.command(name="set")
+def set_(topic: str, name: str, /, *settings: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Change a shared subscription's settings, for example: max_deliveries=5 dead_letter=failed.
+
+    Parameters
+    ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
+    settings
+        NAME=VALUE pairs for max_deliveries and dead_letter. The value "none" removes a setting.
+    """
+    try:
+        values = dict(parse_setting(text) for text in settings)
+    except ValueError as error:
+        return usage_error(str(error))
+    if not values:
+        return usage_error("pass at least one setting as NAME=VALUE")
+
+    async def work(client: Client) -> None:
+        changed = await (await client.topic(topic, create=False)).change_subscription(name, **values)
+        if options.json:
+            print_json(changed)
+        else:
+            summary = ", ".join(f"{key}={format_setting(key, value)}" for key, value in values.items())
+            print(f"updated subscription {name} of topic {topic}: {summary}")
+        await warn_missing_dead_letter_queue(client, values.get("dead_letter"))
 
     return with_client(options, work)
 

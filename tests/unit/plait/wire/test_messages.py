@@ -128,6 +128,7 @@ REQUESTS = [
     (Transactions(28), "82 184b 181c"),
     (DescribeTransaction(29, "w"), "83 184c 181d 6177"),
     (Change(23, "q", {"paused": True}), "84 183c 17 6171 a1 66706175736564 f5"),
+    (subscribing.ChangeSubscription(1, "t", "s", {"a": None}), "85 1844 01 6174 6173 a1 6161 f6"),
     (subscribing.Subscribe(1, "t", "s", {"start": "end"}), "85 183f 01 6174 6173 a1 657374617274 63656e64"),
     (subscribing.Unsubscribe(2, "t", "s", True), "85 1840 02 6174 6173 f5"),
     (subscribing.Seek(3, "t", "s", False, -1, 7, -1), "88 1841 03 6174 6173 f4 20 07 20"),
