@@ -22,13 +22,14 @@ from plait.wire.fields import I31_MAX
 from plait.wire.filters import Filter
 from plait.worker.handler import Handler
 from plait.worker.runner import Policy, Runner, logger
-from plait.worker.sources import DEAD_LETTER_SUFFIX, MAX_DELIVERIES, QueueSource, Source, SubscriptionSource
+from plait.worker.sources import DEAD_LETTER_SUFFIX, QueueSource, Source, SubscriptionSource
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 MAX_ATTEMPTS = 5
 BACKOFF_S = 1.0
 BACKOFF_MAX_S = 300.0
+ATTEMPTS_MAX = 1_000
 CONCURRENCY_MAX = 10_000
 DRAIN_TIMEOUT_S = 25
 """Default wait for running handlers at shutdown. Kubernetes kills a pod after 30 seconds."""
@@ -74,9 +75,10 @@ class Worker:
     ) -> Callable[[F], F]:
         """Register the decorated function as the handler of a queue, which is created with `settings` if needed.
 
-        The payload is decoded by the parameter's annotation. A parameter annotated `Leased` gets the message, and
-        one annotated `Client` gets the worker's client. Returning acknowledges the message, and replies if it is a
-        request. An exception causes a retry, except for `Reject`.
+        The payload is decoded by the parameter's annotation. A parameter annotated `Leased` gets the message
+        (`plait.blocking.Leased` in a sync function), and one annotated `Client` gets the worker's client.
+        Returning acknowledges the message, and replies if it is a request, unless the function nacked or rejected
+        it. An exception causes a retry, except for `Reject`.
 
         - `concurrency`: messages handled at once. Sync functions run in threads.
         - `max_attempts`: failures after which the message is dead-lettered.
@@ -235,7 +237,7 @@ class Worker:
 def _policy(concurrency: int, max_attempts: int, backoff_s: Duration, backoff_max_s: Duration) -> Policy:
     for name, value, high in (
         ("concurrency", concurrency, CONCURRENCY_MAX),
-        ("max_attempts", max_attempts, MAX_DELIVERIES),
+        ("max_attempts", max_attempts, ATTEMPTS_MAX),
     ):
         if type(value) is not int or not 1 <= value <= high:
             raise SettingInvalid(f"{name} must be an integer from 1 to {high:,}, got {value!r}.")

@@ -10,12 +10,14 @@ from typing import Any, get_type_hints
 
 import msgspec
 
+from plait import blocking
 from plait.client.client import Client
-from plait.client.messages import Received
+from plait.client.messages import Leased, Received
 from plait.wire.errors import SettingInvalid
+from plait.worker.messages import blocking_message
 from plait.worker.threads import Threads
 
-Argument = Callable[[Client, Received], Any]
+Argument = Callable[[Client, Leased], Any]
 
 
 class Reject(Exception):
@@ -30,6 +32,7 @@ class Handler:
         self.name: str = getattr(function, "__name__", None) or type(function).__name__
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)
+        wraps_async = _wraps_async(function)
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise SettingInvalid(
                 f"Handler {self.name} is a generator, so calling it does nothing. Remove `yield`."
@@ -46,8 +49,13 @@ class Handler:
                 continue
             wanted = self._resolve(parameter, scope)
             argument: Argument
+            if wanted is blocking.Leased and wraps_async:
+                raise SettingInvalid(
+                    f"Handler {self.name} is async, so plait.blocking.Leased would block its event loop. Annotate "
+                    f"{parameter.name!r} as plait.Leased."
+                )
             if isinstance(wanted, type) and issubclass(wanted, Received):
-                argument = _message
+                argument = _message if wraps_async else _blocking_message
             elif wanted is Client and self._is_async:
                 argument = _client
             elif wanted is Client:
@@ -68,17 +76,19 @@ class Handler:
             else:
                 self._positional.append(argument)
 
-    async def call(self, client: Client, message: Received, threads: Threads) -> Any:
+    async def call(self, client: Client, message: Leased, threads: Threads) -> Any:
         """Return the function's result. Raises its exception, or Reject if the payload cannot be decoded."""
         call = partial(
             self._function,
             *(argument(client, message) for argument in self._positional),
             **{name: argument(client, message) for name, argument in self._keywords.items()},
         )
-        if self._is_async:
-            return await call()
-        result = await threads.run(call)
-        return await result if inspect.isawaitable(result) else result  # an async function behind a sync decorator
+        result = call() if self._is_async else await threads.run(call)
+        while inspect.isawaitable(result):  # also from an async function behind a sync decorator
+            result = await result
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise TypeError(f"Handler {self.name} returned a generator, which has not run. Remove `yield`.")
+        return result
 
     def _resolve(self, parameter: inspect.Parameter, scope: Mapping[str, Any]) -> Any:
         """Evaluate one annotation. The others may use names that are imported only for type checking."""
@@ -110,6 +120,18 @@ class Handler:
                 f"Handler {self.name} cannot decode {name!r} as {wanted!r}. Annotate it as bytes, str, dict, "
                 "list, a dataclass, a msgspec.Struct or a pydantic model."
             )
+
+
+def _wraps_async(function: Callable[..., Any]) -> bool:
+    """Return whether the code that gets the arguments is async, looking through decorators and partials."""
+    inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
+    if isinstance(inner, partial):
+        return _wraps_async(inner.func)
+    return inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)
+
+
+def _blocking_message(client: Client, message: Leased) -> blocking.Leased:
+    return blocking_message(message, client._connection)
 
 
 def _message(client: Client, message: Received) -> Received:

@@ -19,8 +19,9 @@ from plait.client.messages import Leased, Message
 from plait.client.replies import error_reply
 from plait.client.values import JSON
 from plait.wire.dead_letters import shorten_error
-from plait.wire.errors import LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
+from plait.wire.errors import BadRequest, LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
 from plait.worker.handler import Handler, Reject
+from plait.worker.messages import HandlerMessage, Refusal
 from plait.worker.sources import Declared, QueueSource, Source
 from plait.worker.threads import Threads
 
@@ -113,7 +114,8 @@ class Runner:
                 try:
                     while not self._stopped:
                         await slots.acquire()
-                        handlers.start_soon(self._work, consumer, await self._next(consumer), slots)
+                        message = HandlerMessage(await self._next(consumer))
+                        handlers.start_soon(self._work, consumer, message, slots)
                 except PlaitError as error:
                     failure = error
             consumer.stop()  # other workers get the prefetched messages while this one drains
@@ -135,7 +137,7 @@ class Runner:
                 logger.warning("Cannot consume %s; waiting for the broker: %s", self._source, error)
                 await self._client._connection.wait_until_up(math.inf)
 
-    async def _work(self, consumer: Consumer, message: Leased, slots: anyio.Semaphore) -> None:
+    async def _work(self, consumer: Consumer, message: HandlerMessage, slots: anyio.Semaphore) -> None:
         self.running += 1
         try:
             await self._process(message)
@@ -149,7 +151,7 @@ class Runner:
             self.running -= 1
             slots.release()
 
-    async def _process(self, message: Leased) -> None:
+    async def _process(self, message: HandlerMessage) -> None:
         attempt = await self._attempt(message)
         if attempt > self._max_attempts:
             error = f"No attempts left after {attempt - 1}. It may have crashed the worker or outlasted its lease."
@@ -165,7 +167,10 @@ class Runner:
                 raise
             await self._on_failure(message, attempt, error)  # the handler awaited a cancelled asyncio task
         else:
-            await self._on_success(message, attempt, result)
+            if message.refusal is None:
+                await self._on_success(message, attempt, result)
+            else:
+                await self._on_refusal(message, attempt, message.refusal)
 
     async def _attempt(self, message: Leased) -> int:
         """Return the number of this attempt, not counting deliveries lost through no fault of the message."""
@@ -183,6 +188,16 @@ class Runner:
                 return
         await message.ack()
 
+    async def _on_refusal(self, message: Leased, attempt: int, refusal: Refusal) -> None:
+        """Complete the handler's own nack or reject, which it may not have awaited."""
+        try:
+            await refusal.settle()
+        except (TypeError, BadRequest) as error:  # invalid arguments
+            await self._on_failure(message, attempt, error)
+        else:
+            if refusal.error is not None:
+                await self._client._replies.reply(message, error_reply(shorten_error(refusal.error)))
+
     async def _on_failure(self, message: Leased, attempt: int, error: BaseException) -> None:
         delay_s = self._policy.delay_s(attempt, self._environment.random.random())
         failed = (
@@ -196,7 +211,8 @@ class Runner:
             await message.nack(delay_s)
 
     async def _give_up(self, message: Leased, error: str) -> None:
-        await self._source.reject(self._client, message, error)
+        await self._source.declare(self._client)  # it may have lost its dead-letter queue
+        await message.reject(error=error)
         await self._client._replies.reply(message, error_reply(error))
 
     def _time_left_s(self, message: Leased) -> float:

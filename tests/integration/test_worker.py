@@ -143,6 +143,7 @@ async def test_failures_are_retried_then_dead_lettered_on_a_queue_that_a_produce
     assert (await jobs.backlog()).records == 0
     assert (await jobs.describe()).discarded == {}
     assert "attempt 3 of 3; dead-lettering" in caplog.text
+    assert (await jobs.describe()).settings["max_deliveries"] is None
 
 
 def test_retry_delay_doubles_up_to_its_limit():
@@ -198,10 +199,9 @@ async def test_subscription_keeps_dead_letters(client, exists):
         message = await dead_letter(client, "orders.payment.dead")
         assert (message.key, message.dead_letter_error) == (b"k", "OSError: bank is down")
         assert message.deaths[0][:3] == ("rejected", "orders", 0)
-        moved = (await (await client.queue("orders.payment.dead")).redrive()).moved
-        assert moved == (0 if exists else 1)  # the broker redrives only the dead letters that it moved itself
-        await until(lambda: len(calls) == 3 + moved)
-    assert sorted(calls) == ["audit"] + ["payment"] * (2 + moved)
+        assert (await (await client.queue("orders.payment.dead")).redrive()).moved == 1
+        await until(lambda: len(calls) == 4)
+    assert sorted(calls) == ["audit"] + ["payment"] * 3
     assert [each["backlog_records"] for each in await orders.subscriptions()] == [0, 0]
     assert {each.name for each in await client.list()} == {"orders", "orders.payment.dead", "orders.audit.dead"}
 
@@ -288,6 +288,79 @@ def test_cancelled_asyncio_task_in_a_handler_is_a_failure(plait_broker):
     asyncio.run(main())
 
 
+def sync_reject(message: plait.Leased):
+    message.extend(60)
+    message.reject(error="bad")
+
+
+def sync_reject_soon(message: plait.blocking.Leased):
+    message.reject_soon(error="bad")
+
+
+def sync_nack(message: plait.blocking.Leased):
+    message.nack()
+
+
+def sync_invalid_nack(message: plait.blocking.Leased):
+    message.nack(-1)
+
+
+def sync_returns_generator(value):
+    return generator(value)
+
+
+async def forgets_reject(message: plait.Leased):
+    message.reject(error="bad")
+
+
+async def forgets_nack(message: plait.Leased):
+    message.nack()
+
+
+async def forgets_invalid_nack(message: plait.Leased):
+    message.nack(-1)
+
+
+async def fails(value):
+    raise ValueError("bad")
+
+
+async def returns_coroutine(value):
+    return fails(value)
+
+
+REFUSING = {
+    sync_reject: "bad",
+    sync_reject_soon: "bad",
+    sync_nack: "No attempts left",
+    sync_invalid_nack: "delay_s",
+    sync_returns_generator: "returned a generator",
+    forgets_reject: "bad",
+    functools.wraps(forgets_reject, assigned=())(lambda message: forgets_reject(message)): "bad",
+    forgets_nack: "No attempts left",
+    forgets_invalid_nack: "delay_s",
+    returns_coroutine: "ValueError: bad",
+}
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_message_that_a_handler_refuses_or_skips_is_not_acked(plait_broker, backend):
+    app = plait.Worker()
+    for number, handler in enumerate(REFUSING):
+        app.queue(f"q{number}", max_attempts=1)(handler)
+
+    async def main():
+        async with plait_broker.connect() as client, serving(app, client):
+            for number, error in enumerate(REFUSING.values()):
+                await (await client.queue(f"q{number}")).publish(b"one")
+                assert error in (await dead_letter(client, f"q{number}.dead")).dead_letter_error
+            with pytest.raises(plait.RequestFailed, match="bad"):
+                await (await client.queue("q0")).request(b"one")
+
+    anyio.run(main, backend=backend)
+
+
 def generator(value):
     yield
 
@@ -295,6 +368,7 @@ def generator(value):
 def unresolved(value: Undefined): ...  # noqa: F821
 def two_payloads(value, other): ...
 def undecodable(value: threading.Event): ...
+async def async_with_blocking(message: plait.blocking.Leased): ...
 def sync_with_client(value, client: plait.Client): ...
 
 
@@ -305,6 +379,7 @@ def sync_with_client(value, client: plait.Client): ...
         (unresolved, "Cannot resolve the annotation of 'value'"),
         (two_payloads, "second payload parameter, 'other'"),
         (undecodable, "cannot decode 'value'"),
+        (async_with_blocking, "would block its event loop"),
         (sync_with_client, "cannot use plait.Client"),
     ],
 )

@@ -194,3 +194,13 @@ def test_orders_example():
     first, second = map(int, re.search(r"charged (\d+) \+ (\d+) orders", finished.stdout).groups())
     assert first + second == 40
     assert min(first, second) > 0
+
+
+def test_log_level_is_applied_or_refused(tmp_path):
+    (tmp_path / "tasks.py").write_text(
+        "import logging, plait\napp = plait.Worker()\napp.run = lambda *_, **__: logging.debug('visible')\n"
+    )
+    for level, code, text in ("DEBUG", 0, "visible"), ("loud", 2, "--log-level must be one of"):
+        command = [sys.executable, "-m", "plait", "worker", "tasks:app", "--log-level", level]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert (done.returncode, text in done.stderr) == (code, True)

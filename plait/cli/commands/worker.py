@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import traceback
@@ -14,7 +15,9 @@ from plait import PlaitError, SettingInvalid, Worker
 from plait.cli.common.options import Duration, Options
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
-from plait.worker.app import DRAIN_TIMEOUT_S
+from plait.worker.app import DRAIN_TIMEOUT_S, LOG_FORMAT
+
+LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
 def worker(
@@ -25,12 +28,17 @@ def worker(
         Duration, Parameter(help="How long running handlers may take after SIGTERM or Ctrl-C (default: 25s).")
     ] = DRAIN_TIMEOUT_S * 1000,
     backend: Annotated[Literal["asyncio", "trio"], Parameter(help="Event loop for async handlers.")] = "asyncio",
+    log_level: Annotated[
+        str | None, Parameter(metavar="LEVEL", help="Minimum log level: debug, info (default), warning or error.")
+    ] = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     if options.timeout is not None or options.json:
         return usage_error("a worker runs until it is stopped and prints no result; omit --timeout and --json")
     if drain_timeout is None:
         return usage_error("--drain-timeout must be a duration such as 30s")
+    if log_level is not None and log_level.lower() not in LOG_LEVELS:
+        return usage_error(f"--log-level must be one of {', '.join(LOG_LEVELS)}, got {log_level!r}")
     try:
         app = _load(target)
     except SettingInvalid as error:
@@ -39,6 +47,9 @@ def worker(
         traceback.print_exc()
         exit_codes.print_error(f"importing {target!r} failed with the exception above")
         return exit_codes.FAILED
+    if log_level is not None:  # after the import, which may configure logging itself
+        logging.basicConfig(format=LOG_FORMAT)
+        logging.getLogger().setLevel(log_level.upper())
     try:
         app.run(options.server, namespace=options.namespace, drain_timeout_s=drain_timeout / 1000, backend=backend)
     except PlaitError as error:
