@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import TracebackType
+from typing import NoReturn
 
 from plait.blocking.portal import Inbox, Portal
 from plait.blocking.wrapper import ContextWrapper, call, copy_doc
@@ -34,6 +35,9 @@ class Leased(Received):
     @property
     def _portal(self) -> Portal:
         return self._consumer._portal
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("A leased message cannot be pickled. Pass its `value` to the other process.")
 
     ack = call(AsyncLeased.ack)
     nack = call(AsyncLeased.nack)

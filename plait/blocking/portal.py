@@ -181,6 +181,12 @@ class Inbox(Generic[T]):
             self._portal.call(self.drain)
         self._raise_error()
 
+    def clear(self) -> int:
+        """Discard the queued items and return their number. Call it on the event loop."""
+        count = len(self._items)
+        self._items.clear()
+        return count
+
     async def drain(self) -> None:
         async with self._lock:
             while self._items:

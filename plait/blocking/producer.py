@@ -11,6 +11,7 @@ from plait.blocking.portal import Inbox
 from plait.blocking.wrapper import ContextWrapper, copy_doc
 from plait.client.connection import closed_error
 from plait.client.delivery import DeliveryOptions
+from plait.client.exits import is_orderly
 from plait.client.messages import Headers, encode_message
 from plait.client.producer import Producer as AsyncProducer
 from plait.client.values import Text, Value
@@ -26,6 +27,7 @@ class Producer(ContextWrapper[AsyncProducer]):
 
     def _prepare(self) -> None:
         self._inbox: Inbox[Record] = Inbox(self._own_portal, partial(_send_all, self._object))
+        self._object._accumulator.drop_queued = self._inbox.clear
 
     @copy_doc(AsyncProducer.send)
     def send(
@@ -71,7 +73,7 @@ class Producer(ContextWrapper[AsyncProducer]):
         if error is None:
             self.close()
             return
-        if isinstance(error, Exception):
+        if is_orderly(error):
             self._end(self._inbox.drain)
         super().__exit__(kind, error, traceback)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NoReturn
 
 from plait.blocking.portal import Portal
 from plait.blocking.wrapper import I, Wrapped, call, copy_doc
@@ -27,6 +27,11 @@ class ReceivedMessage(Received):
         if self._source._portal is not self._own_portal:
             raise Closed("This message belongs to the parent process; nothing was done. Settle it by its receipt.")
         return self._own_portal
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "A received message cannot be pickled. Pass its `value` and `receipt` to the other process."
+        )
 
     ack = call(AsyncReceivedMessage.ack)
     nack = call(AsyncReceivedMessage.nack)

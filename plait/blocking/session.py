@@ -9,12 +9,14 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NoReturn
 
 import anyio
 
 from plait.blocking.portal import Portal
 from plait.client import client as source
 from plait.client.connection import closed_error
+from plait.client.exits import is_orderly
 from plait.wire.errors import Closed
 
 _open: dict[ProcessClient, None] = {}
@@ -62,7 +64,7 @@ class ProcessClient:
         self.portal.closing = True
         try:
             with anyio.move_on_after(source.CLOSE_S):
-                for inbox in list(self.portal.inboxes) if error is None or isinstance(error, Exception) else ():
+                for inbox in list(self.portal.inboxes) if is_orderly(error) else ():
                     await inbox.drain()
             await self._connect.__aexit__(None if error is None else type(error), error, None)
         finally:
@@ -77,6 +79,12 @@ class Session:
         self._connect = connect
         self._clients: dict[int, ProcessClient] = {}
         self._locks: dict[int, threading.RLock] = {}
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "A blocking client and its objects cannot be pickled. Pass a name or a value to the other process, "
+            "and use a module-level client there."
+        )
 
     @property
     def lock(self) -> threading.RLock:

@@ -9,6 +9,7 @@ connections only when it has nothing in flight, which preserves order.
 
 from __future__ import annotations
 
+import logging
 import math
 from bisect import bisect_left
 from collections import deque
@@ -27,7 +28,7 @@ from plait.client.sequencer import Batch, Outcome, Sequencer
 from plait.wire import Buffer
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
 from plait.wire.checks import HEADER_OVERHEAD_BYTES, check_header_count
-from plait.wire.errors import NotFound, NotLeader, PlaitError, RecordTooLarge
+from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
 from plait.wire.header import transactional
 from plait.wire.messages import FEATURE_WAIT, NewProducer, Ok, ProducerCreated, Publish, Published, read_result
 from plait.wire.partitioning import partition_for_key
@@ -199,6 +200,10 @@ class Accumulator:
         """Bytes of encoded, unacknowledged batches. Open batches are not counted."""
         self.closed = False
         self.on_unawaited_error: Callable[[PlaitError], None] | None = None
+        self.unreported_records = 0
+        """Records that failed with an error that the producer has not raised yet."""
+        self.drop_queued: Callable[[], int] = lambda: 0
+        """Discards and counts the records that a blocking producer has not yet added."""
         self._connection = connection
         self._now_s = connection.loop.time
         self._leaders = leaders
@@ -310,12 +315,31 @@ class Accumulator:
         if not self.closed:
             self.closed = True
             self.sticky = None
+            if self.options.transaction is None:
+                self._warn_of_dropped_records()
             for connection in (self._connection, *self._leader_connections):
                 connection.listeners.pop(self, None)
             self._leader_connections.clear()
             for batch in self.unacknowledged():
                 batch.future.reject(closed_error())
             self._notify_space()
+
+    def _warn_of_dropped_records(self) -> None:
+        """Log them, because at exit or on cancellation no caller is left to raise an error to."""
+        logger = logging.getLogger("plait")
+        if self.unreported_records:
+            logger.warning(
+                "%d records for %r failed, and `flush` did not report it.", self.unreported_records, self.name
+            )
+        records = sum(each.records or each.count for each in self.unacknowledged() if not each.awaited)
+        if records := records + self.drop_queued():
+            error = OutcomeUnknown(
+                f"The producer or its client closed before the broker confirmed {records} records for "
+                f"{self.name!r}: they may or may not have been stored."
+            )
+            logger.warning("%s", error)
+            if self.on_unawaited_error is not None:
+                self.on_unawaited_error(error)
 
     # Connection events
 
@@ -423,6 +447,7 @@ class Accumulator:
         owner = self._owners[batch]
         owner.remove(errors)
         if not owner.awaited and self.on_unawaited_error is not None:
+            self.unreported_records += len(errors)
             self.on_unawaited_error(errors[min(errors)])
         if valid.count:
             buffer.sequencer.retry_with(batch, valid.build(), valid.count)
@@ -468,6 +493,7 @@ class Accumulator:
             elif outcome.error is not None:
                 owner.future.reject(outcome.error)
                 if not owner.awaited and self.on_unawaited_error is not None:
+                    self.unreported_records += owner.records or owner.count
                     self.on_unawaited_error(outcome.error)
         if outcomes:
             self._notify_space()

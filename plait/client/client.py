@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Generator, Mapping, Sequence
 from copy import copy
@@ -25,6 +24,7 @@ from plait.client.destination import Receipt as Receipt
 from plait.client.durations import Duration, seconds
 from plait.client.environment import ClientEnvironment
 from plait.client.event_loop import on_asyncio
+from plait.client.exits import is_orderly
 from plait.client.future import Future
 from plait.client.leaders import LeaderPool
 from plait.client.queue import Backlog as Backlog
@@ -35,7 +35,7 @@ from plait.client.replies import Replies
 from plait.client.tasks import BackgroundTasks
 from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
-from plait.wire.errors import NotFound, OutcomeUnknown, SettingInvalid, WrongKind
+from plait.wire.errors import NotFound, SettingInvalid, WrongKind
 from plait.wire.messages import (
     Change,
     ChangeClusterSettings,
@@ -275,15 +275,6 @@ class Client:
     def _on_end(self) -> None:
         """Fail everything that still waits for the connection."""
         for accumulator in self._open_accumulators():
-            records = sum(each.records or each.count for each in accumulator.unacknowledged() if not each.awaited)
-            if records and accumulator.options.transaction is None:
-                error = OutcomeUnknown(
-                    f"The client closed before the broker confirmed {records} records for {accumulator.name!r}: "
-                    "they may or may not have been stored."
-                )
-                logging.getLogger("plait").warning("%s", error)  # at exit, no caller is left to raise it to
-                if accumulator.on_unawaited_error is not None:
-                    accumulator.on_unawaited_error(error)
             accumulator.close()
         self._connection.close()
         self._tasks.stop_soon()
@@ -396,7 +387,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         for receiver in client._connection.receivers.values():
             receiver.failed = error is not None
         try:
-            if error is None or isinstance(error, Exception):
+            if is_orderly(error):
                 await client._shut_down()
         except BaseException as closing:
             await client._tasks.exit(closing)

@@ -24,6 +24,7 @@ from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply, closed_error, ignore_reply
 from plait.client.durations import Duration, seconds
 from plait.client.event_loop import Event, new_event
+from plait.client.exits import is_orderly
 from plait.client.flow import PREFETCH_BYTES, FlowControl
 from plait.client.future import Future
 from plait.client.leases import Lease, LeaseTracker, Settlement
@@ -630,7 +631,7 @@ class Consumer:
     ) -> None:
         if self._attachment is not None:
             self._attachment.failed = error is not None
-        if error is None or isinstance(error, Exception):
+        if is_orderly(error):
             await self.aclose()
         elif self._attachment is not None:
             self._closed = True

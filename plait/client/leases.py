@@ -312,9 +312,9 @@ def error_text(error: str | None) -> str:
 
 def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
     return LeaseLost(
-        f"The lease of offset {offset} in partition {partition} expired, or the message was claimed or "
-        f"purged, before this {action}. The message may be redelivered. Make processing idempotent, or "
-        "use longer leases (lease_s, auto_extend).",
+        f"The lease of offset {offset} in partition {partition} ended before this {action}: it expired, or the "
+        "message was already acked, nacked or rejected, or it was claimed or purged. The message may be "
+        "redelivered. Settle each delivery once, and use longer leases (lease_s, auto_extend) for slow work.",
         partition=partition,
         offset=offset,
     )

@@ -10,6 +10,7 @@ from anyio.lowlevel import checkpoint
 
 from plait.client.accumulator import RECORD_OVERHEAD_BYTES, Accumulator
 from plait.client.delivery import DeliveryOptions
+from plait.client.exits import is_orderly
 from plait.client.ignored_options import IgnoredOptions
 from plait.client.messages import Headers, encode_message
 from plait.client.values import Text, Value
@@ -85,12 +86,15 @@ class Producer:
 
     async def flush(self) -> None:
         """Wait until all records sent so far are durable. Raises the first failed batch's error."""
+        await self._wait_for_batches()
+        self._raise_error()
+
+    async def _wait_for_batches(self) -> None:
         batches = self._accumulator.unacknowledged()
         self._accumulator.flush()
         for batch in batches:
             await batch.future.wait_done()
         await checkpoint()
-        self._raise_error()
 
     async def aclose(self) -> None:
         """Flush and close the producer. It is closed even if `flush` raises."""
@@ -111,9 +115,9 @@ class Producer:
             await self.aclose()
             return
         try:
-            if isinstance(error, Exception):  # cancellation drops the buffer instead
+            if is_orderly(error):
                 with anyio.move_on_after(CLOSE_FLUSH_S):
-                    await self.flush()
+                    await self._wait_for_batches()
         except PlaitError:
             pass  # do not mask the block's own exception
         finally:
@@ -127,4 +131,5 @@ class Producer:
     def _raise_error(self) -> None:
         if self._error is not None:
             error, self._error = self._error, None
+            self._accumulator.unreported_records = 0
             raise error

@@ -13,6 +13,7 @@ from typing import TypeVar
 import anyio
 
 from plait.client.connection import Connection, Reply
+from plait.client.exits import is_orderly
 from plait.client.fetcher import Chunk
 from plait.client.future import Future
 from plait.client.messages import Received
@@ -201,7 +202,7 @@ class Subscription(Reader):
                     await self._commit_on_close(with_current=True)
             finally:
                 await self._end()
-        elif isinstance(error, Exception):
+        elif is_orderly(error):
             with contextlib.suppress(PlaitError):  # do not mask the block's own exception
                 await self.aclose()
         else:

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
+from plait.client.model_aliases import with_validation_aliases
 from plait.wire import Buffer
 
 CONTENT_TYPE = "content-type"
@@ -79,11 +80,13 @@ def decode_json(data: bytes, into: Any = Any) -> Any:
     """Parse JSON and validate it as the type `into`. Raises ValueError."""
     try:
         if hasattr(into, "__pydantic_validator__"):
-            return into.__pydantic_validator__.validate_json(data)
+            return _validate(into, data)
         return msgspec.json.decode(data, type=into, dec_hook=_from_json)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
-        expected = "JSON" if into is Any else f"JSON for {into.__name__ if isinstance(into, type) else into}"
-        raise ValueError(f"the message is not valid {expected}: {error}") from error
+        if not _is_json(data):
+            raise ValueError(f"the message is not valid JSON: {error}") from error
+        expected = into.__name__ if isinstance(into, type) else into
+        raise ValueError(f"the message's JSON does not match {expected}: {error}") from error
 
 
 def _is_model(value: object) -> bool:
@@ -92,10 +95,12 @@ def _is_model(value: object) -> bool:
 
 def _to_json(value: Any) -> Any:
     if _is_model(value):
-        return msgspec.Raw(value.model_dump_json(by_alias=True))  # validation expects the aliases
+        return msgspec.Raw(value.model_dump_json(by_alias=True))
     if isinstance(value, Mapping):
         return dict(value)
-    raise TypeError(f"value cannot be sent as JSON: it contains a {type(value).__name__}; convert that first")
+    raise TypeError(
+        f"value cannot be sent as JSON: it contains a value of type {type(value).__name__}; convert that first"
+    )
 
 
 def _to_fields(value: Any) -> Any:
@@ -107,7 +112,19 @@ def _to_fields(value: Any) -> Any:
 def _from_json(into: Any, parsed: Any) -> Any:
     if not hasattr(into, "__pydantic_validator__"):
         raise TypeError(f"{into!r} cannot be read from JSON")
-    return into.__pydantic_validator__.validate_json(msgspec.json.encode(parsed))
+    return _validate(into, msgspec.json.encode(parsed))
+
+
+def _validate(model: Any, data: bytes) -> Any:
+    return model.__pydantic_validator__.validate_json(with_validation_aliases(data, model))
+
+
+def _is_json(data: bytes) -> bool:
+    try:
+        msgspec.json.decode(data)
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return False
+    return True
 
 
 def _check_finite(plain: Any) -> None:

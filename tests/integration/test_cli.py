@@ -509,7 +509,7 @@ def test_queue_purge_claim_and_redrive(plait: CommandLine) -> None:
         assert plait.run("consume", "acts", "--no-ack") == "one\n"
     with connect(plait.server) as client:
         next(client.queue("acts").consume()).nack()
-    assert "done, 1 messages moved" in plait.run("queue", "redrive", "graves")
+    assert "done, 1 message moved" in plait.run("queue", "redrive", "graves")
     assert plait.json("queue", "redrive", "graves", "--status") == {
         "state": "done",
         "moved": 1,

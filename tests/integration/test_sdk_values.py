@@ -87,7 +87,7 @@ def test_nested_values_round_trip(client):
     [
         ("{", dict, "not valid JSON"),
         (b'"\xff"', str, "not valid JSON"),
-        ({"number": "7"}, Order, r"JSON for Order: .*\$.number"),
+        ({"number": "7"}, Order, r"JSON does not match Order: .*\$.number"),
         ({"orderNumber": 0}, OrderModel, "greater than 0"),
         ([{"orderNumber": 0}], list[OrderModel], "greater than 0"),
     ],
@@ -106,7 +106,7 @@ def test_json_is_validated(client, value, into, told):
         (7, TypeError, "got int"),
         (None, TypeError, "got NoneType"),
         (Order, TypeError, "got type"),
-        ({"a": object()}, TypeError, "contains a object"),
+        ({"a": object()}, TypeError, "contains a value of type object"),
         ({"a": [float("nan")]}, ValueError, "contains nan"),
         (Order(1, float("inf")), ValueError, "contains inf"),
         (OrderModel(orderNumber=1, price=float("nan")), ValueError, "contains nan"),

@@ -181,7 +181,7 @@ def _format_redrive(name: str, status: RedriveStatus) -> Iterator[str]:
     if status.state == "none":
         yield f"queue {name}: no redrive has been started"
         return
-    yield f"queue {name}: redrive {status.state}, {status.moved:,} messages moved"
+    yield f"queue {name}: redrive {status.state}, {status.moved:,} message{'' if status.moved == 1 else 's'} moved"
     for target, count in status.waiting.items():
         yield f"  {count:,} in flight to {target}"
     for reason, count in status.stayed.items():
