@@ -37,7 +37,7 @@ def modules_by_library() -> list[tuple[list[str], str | None]]:
     for path in (HERE / "modules.txt").read_text().splitlines():
         if path and not path.startswith("#"):
             modules[next(name for name, prefixes in LIBRARIES.items() if path.startswith(prefixes))].append(path)
-    return [(paths, name) for name, paths in modules.items()]
+    return [(paths, name) for name, paths in modules.items() if paths]
 
 
 def main() -> None:

@@ -33,7 +33,7 @@ class CompileHook(BuildHookInterface[Any]):
         if reason and os.environ.get(VARIABLE) == "1":
             raise RuntimeError(f"cannot compile Plait: {reason}; unset {VARIABLE} to install it as pure Python")
         if reason:
-            self.app.display_warning(f"Building Plait as pure Python, which makes the broker slower: {reason}")
+            self.app.display_warning(f"Building Plait as pure Python, which makes batches slower: {reason}")
             return
         build_data["pure_python"] = False
         build_data["infer_tag"] = True
@@ -42,7 +42,7 @@ class CompileHook(BuildHookInterface[Any]):
 
     def _compile(self, output: Path) -> str:
         """Run the compiler. Return why it failed, or "" on success."""
-        self.app.display_info(f"Compiling Plait with mypyc, which takes a few minutes; {VARIABLE}=0 skips this")
+        self.app.display_info(f"Compiling Plait with mypyc; {VARIABLE}=0 skips this")
         command = [sys.executable, "compilation/build.py", str(output), f"--work={self._directory.name}"]
         failed = subprocess.run(command, cwd=self.root).returncode
         return "compilation failed with the errors above" if failed else ""

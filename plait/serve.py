@@ -382,9 +382,9 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
     import structlog
 
     from plait.version import __version__
-    from replication.runtime import actor
+    from plait.wire import checks
 
-    build = "pure Python" if actor.__file__.endswith(".py") else "compiled"
+    build = "pure Python" if checks.__file__.endswith(".py") else "compiled"
     data = os.path.abspath(settings.data)
     cluster_id, node_id = node.broker.cluster_id, node.broker.node_id
     if settings.ready_file:
