@@ -1,0 +1,15 @@
+"""The identity of a client connection."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    user: str = ""
+    """The authenticated user, or "" for a client that did not log in."""
+
+
+ANONYMOUS = Principal()
+"""Has every permission while authentication is off, and none once it is on."""
