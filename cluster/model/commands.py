@@ -19,7 +19,8 @@ from cluster.model.features import (
     EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,
 )
-from cluster.model.subscription_commands import SUBSCRIPTION_NUMBERS, ChangeSubscription, SubscriptionCommand
+from cluster.model.names import feature_of_name
+from cluster.model.subscription_commands import SUBSCRIPTION_NUMBERS, ChangeSubscription, Subscribe, SubscriptionCommand
 from cluster.model.topic_settings import feature_of_settings
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
@@ -246,7 +247,17 @@ _FIELD_TYPES = {kind: _field_types(kind) for kind in _NUMBERS}
 
 
 def feature_of(command: Command) -> int:
-    """Return the feature level required to propose a command."""
+    """Return the feature level required to propose a command.
+
+    The catalogue checks it too, so a name that an older version logged and refused is refused again on replay.
+    """
+    names = [command.name] if isinstance(command, CreateTopic | Subscribe) else []
+    if isinstance(command, CreateTopic | ChangeTopic | Subscribe):
+        names.append(command.settings.get("dead_letter", ""))
+    return max([_feature_of_kind(command), *map(feature_of_name, names)])
+
+
+def _feature_of_kind(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
     if isinstance(command, ChangeSubscription):

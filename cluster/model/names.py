@@ -1,17 +1,26 @@
 """Name validation and namespace prefixes.
 
-Names appear in commands, files, metrics and other protocols, so they use only characters that are safe in all of
-them. The prefix "plait." is reserved.
+Topics, queues, subscriptions, groups and transactions may be named with almost any text. Code that joins a name
+with other fields must therefore escape it or parse from the other end. The prefix "plait." is reserved.
 """
 
 from __future__ import annotations
 
 import re
 
+from cluster.model.features import FIRST_FEATURE
 from plait.wire.errors import NameInvalid
+from plait.wire.names import NAME_BYTES_MAX
+from plait.wire.pinning import parse_pinned
 
-NAME_CHARACTERS_MAX = 200
-"""Maximum length of a topic, queue or subscription name, including its namespace."""
+TEXT_NAMES_FEATURE = 6
+"""The first feature level with names beyond 200 ASCII letters, digits, '.', '_' and '-'."""
+RESERVED_CHARACTER = "\x1f"
+"""Never part of a client's name, so the broker may use it to escape or join names in its own keys.
+
+The `check_*_name` functions refuse it, as they do NUL. Dead-letter headers, redrive targets, pinned names and
+coordinator keys can carry it, within `QUALIFIED_NAME_BYTES_MAX`.
+"""
 NAMESPACE_CHARACTERS_MAX = 40
 NODE_NAME_CHARACTERS_MAX = 200
 
@@ -20,6 +29,10 @@ INTERNAL_PREFIX = "plait."
 
 _NAME = re.compile(r"[A-Za-z0-9._-]+", re.ASCII)
 _NAMESPACE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
+_NAMESPACE_PREFIX = re.compile(rf"[A-Za-z0-9_-]{{1,{NAMESPACE_CHARACTERS_MAX}}}\.")
+_BASIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
+"""The names that every feature level accepts."""
+_FORBIDDEN = re.compile(rf"[\x00{RESERVED_CHARACTER}\ud800-\udfff]")
 
 
 def check_topic_name(name: str) -> str:
@@ -52,6 +65,17 @@ def check_namespace(namespace: str) -> str:
     return namespace
 
 
+def feature_of_name(name: object) -> int:
+    """Return the feature level required to store a name. An invalid name needs none, since every level refuses it."""
+    if not isinstance(name, str) or _BASIC_NAME.fullmatch(name):
+        return FIRST_FEATURE
+    try:
+        _check_resource_name("resource", name)
+    except NameInvalid:
+        return FIRST_FEATURE
+    return TEXT_NAMES_FEATURE
+
+
 def is_internal(name: str) -> bool:
     return name.startswith(INTERNAL_PREFIX)
 
@@ -69,7 +93,22 @@ def unqualified(namespace: str, name: str) -> str | None:
 
 
 def _check_resource_name(kind: str, name: str) -> str:
-    _check(kind, name, _NAME, "letters, digits, '.', '_' and '-'", NAME_CHARACTERS_MAX)
+    if not isinstance(name, str) or not name:
+        raise NameInvalid(f"a {kind} needs a name that is a string of 1 to {NAME_BYTES_MAX} bytes in UTF-8")
+    if forbidden := _FORBIDDEN.search(name):
+        raise NameInvalid(f"{kind} name {name[:100]!r} contains {forbidden[0]!r}; remove that character")
+    prefix = _NAMESPACE_PREFIX.match(name)
+    size_bytes = len(name.encode()) - (prefix.end() if prefix else 0)
+    if size_bytes > NAME_BYTES_MAX:
+        raise NameInvalid(
+            f"{kind} name {name[:60]!r}... has {size_bytes} bytes in UTF-8, not counting a namespace: "
+            f"at most {NAME_BYTES_MAX} are allowed"
+        )
+    if parse_pinned(name) is not None:
+        raise NameInvalid(
+            f"{kind} name {name!r} ends like a pinned name ('@', 16 hexadecimal digits, ':' and a number); "
+            "choose another one"
+        )
     if name in (".", ".."):
         raise NameInvalid(f"{kind} name {name!r} is a special directory name; choose another one")
     if is_internal(name):

@@ -10,6 +10,7 @@ from cluster.model.topic_settings import record_limit_bytes
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
+from node.partition.dead_letter_mover import TargetPartition
 from node.partition.publish import PUBLISH_WAIT_MS, Published
 from node.records.validation import BatchValidator, check_batch
 from node.replicas import Replicas
@@ -137,20 +138,18 @@ class Publisher:
 
 
 def publish_dead_letters(
-    resolver: NameResolver, forwarder: PublishForwarder, name: str, group: int, batch: bytes
+    resolver: NameResolver, forwarder: PublishForwarder, to: str | TargetPartition, group: int, batch: bytes
 ) -> Promise[Published]:
     """Publish a batch that the partition with Raft group `group` moves to or from a dead-letter queue.
 
-    `name` is "target[/partition[/Raft group]]". The partition defaults to 0, so a retry is deduplicated even after
-    a resize. If the Raft group is given and differs, the target was recreated and the publish fails.
+    A queue name stands for its partition 0, so a retry is deduplicated even after a resize.
     """
-    name, *numbers = name.split("/")
-    partition = int(numbers[0]) if numbers else 0
+    name, partition, expected = (to, 0, None) if isinstance(to, str) else to
     try:
         target = resolver.raft_group(name, partition, "")
-        if numbers[1:] and int(numbers[1]) != target:
+        if expected not in (None, target):
             raise NotFound(f"{name} was deleted and recreated; nothing was stored in the new one")
     except PlaitError as error:
         return rejected(error)
-    client, wait_ms = f"dead-letters/{group}", REDRIVE_WAIT_MS if numbers[1:] else PUBLISH_WAIT_MS
+    client, wait_ms = f"dead-letters/{group}", PUBLISH_WAIT_MS if expected is None else REDRIVE_WAIT_MS
     return forwarder.publish(target, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)

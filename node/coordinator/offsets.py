@@ -27,6 +27,7 @@ from cluster.model.commands import CommandUnknown
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration
+from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
 from replication.machine.interface import NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, sorted_in_steps, unpack_rows
 
@@ -34,8 +35,6 @@ POSITIONS_MAX = 500_000
 """Maximum offsets (subscriptions x partitions) per coordinator partition. Commits that add more are rejected."""
 COMMIT_POSITIONS_MAX = 100_000
 """Maximum offsets per commit."""
-SUBSCRIPTION_NAME_BYTES_MAX = 255
-"""Maximum length of a subscription name in UTF-8."""
 PARTITION_MAX = (1 << 32) - 1
 """Highest partition number that the encoding can hold."""
 EVERY_TOPIC = 0
@@ -148,9 +147,9 @@ def _encode_name(subscription: str) -> bytes:
         name = subscription.encode()
     except UnicodeEncodeError:
         raise NameInvalid("the subscription name is not valid Unicode; use another name") from None
-    if not 0 < len(name) <= SUBSCRIPTION_NAME_BYTES_MAX:
+    if not 0 < len(name) <= QUALIFIED_NAME_BYTES_MAX:
         raise NameInvalid(
-            f"a subscription name must have 1 to {SUBSCRIPTION_NAME_BYTES_MAX} bytes, got {len(name)}; "
+            f"a subscription name must have 1 to {QUALIFIED_NAME_BYTES_MAX} bytes, got {len(name)}; "
             "use another name"
         )
     return name

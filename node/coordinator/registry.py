@@ -11,6 +11,8 @@ from dataclasses import dataclass
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
+from cluster.model.features import check_features
+from cluster.model.names import feature_of_name
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.transaction_coordinator import SendMarker
 from node.groups.leader_hints import LeaderHints
@@ -119,5 +121,6 @@ def coordinator_groups(catalogue: Catalogue) -> tuple[int, ...]:
 
 def coordinator_of(catalogue: Catalogue, subscription: str) -> int:
     """Return the Raft group that stores a subscription's offsets and consumer group. Raises Unavailable."""
+    check_features(feature_of_name(subscription), catalogue.features)
     groups = coordinator_groups(catalogue)
     return groups[partition_for_key(subscription.encode("utf-8", "replace"), len(groups))]

@@ -161,7 +161,7 @@ class MetricsCollector:
         async for partition in in_slices(self._clock, every):
             topic = partition.topic
             own = shown.get(topic.name)
-            if own is None and len(shown) < METRICS_TOPICS_MAX:
+            if own is None and len(shown) < METRICS_TOPICS_MAX and topic.name != OTHER:
                 own = shown[topic.name] = PartitionSum()
             (own if own is not None else other).count(partition)
         for partitions in node.replicas.by_topic():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import structlog
 
@@ -22,7 +22,17 @@ MOVE_RETRY_MS = 1_000
 WARNING_INTERVAL_MS = 60_000
 """Minimum interval between warnings about dead letters that are blocked by the same error."""
 
-SendBatch = Callable[[str, int, bytes], Promise[Published]]
+
+class TargetPartition(NamedTuple):
+    """The partition of a queue that a redrive moves messages to."""
+
+    name: str
+    partition: int
+    group: int
+    """The partition's Raft group, which differs if the queue was recreated."""
+
+
+SendBatch = Callable[[str | TargetPartition, int, bytes], Promise[Published]]
 """Publishes a batch to another queue. The arguments are the target queue, the source Raft group and the batch."""
 
 

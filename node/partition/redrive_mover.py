@@ -12,7 +12,7 @@ from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.partition.context import PartitionContext
-from node.partition.dead_letter_mover import MOVE_RETRY_MS
+from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
 from node.records.cache import RecordCache
 from node.records.entries import Command
 from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head, subscription_of
@@ -251,24 +251,28 @@ class RedriveMover:
         if not outbox:
             return
         number, group = redrive.number, self._origin.group
-        if self._context.is_deleted(int(target.rpartition("/")[2])):
+        name, part, target_group = target.rsplit("/", 2)
+        if self._context.is_deleted(int(target_group)):
             if term == self._term:
                 await self._submit([Command.REDRIVE_BACK, QUEUE_SUBSCRIPTION, number, target]).wait()
             return
-        if "/#" in target:
-            await self._redeliver(source, term, target)
+        if part.startswith("#"):
+            await self._redeliver(source, term, target, int(part[1:]), int(target_group))
             return
         batch, moved = await pack_head(source, outbox, redrive.producer_id(group), kept_headers)
         if term == self._term:
-            await self._context.send_dead_letters(target, group, batch).wait()
+            await self._context.send_dead_letters(
+                TargetPartition(name, int(part), int(target_group)), group, batch
+            ).wait()
         # The target has stored the batch. Record that only if the term has not changed.
         if term == self._term:
             await self._submit([Command.REDRIVEN, QUEUE_SUBSCRIPTION, number, target, *moved]).wait()
 
-    async def _redeliver(self, source: RecordCache, term: int, target: str) -> None:
+    async def _redeliver(
+        self, source: RecordCache, term: int, target: str, subscription_id: int, group: int
+    ) -> None:
         """Ask a shared subscription to deliver the originals of its next dead letters again."""
         number, outbox = self._state.redrive.number, self._state.redrive.outboxes[target]
-        subscription_id, group = map(int, target.partition("/#")[2].split("/"))
         head, step = outbox.head(), [number, outbox.moved]
         first, last = head.first, min(head.last, head.first + REDELIVER_RECORDS - 1)
         offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]

@@ -13,6 +13,7 @@ may have reached the deleted queue are never sent to the new one, and can stay w
 
 A target can also be a shared subscription in one partition of a topic ("sales/#12/17", with its id). Nothing is
 published then: the topic's partition delivers the original records again (REDELIVER), and REDELIVERED confirms it.
+Queue and topic names may contain slashes, so targets are parsed from the right.
 """
 
 from __future__ import annotations
@@ -158,7 +159,7 @@ class Redrive:
     def status(self) -> dict[str, Any]:
         waiting: Counter[str] = Counter()
         for target, outbox in sorted(self.outboxes.items()):
-            waiting[target.partition("/")[0]] += outbox.records
+            waiting[target.rsplit("/", 2)[0]] += outbox.records
         return {
             "token": self.spec.token,
             "state": "running" if not self.is_finished else "stopped" if self.stopped else "done",

@@ -17,11 +17,14 @@ from plait.client.leases import Lease, LeaseTracker, error_text, lease_lost
 from plait.client.messages import Received
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import BadRequest, PlaitError, SettingInvalid, UnsupportedVersion
-from plait.wire.fields import I31_MAX, NAME, U31, U63
+from plait.wire.fields import I31_MAX, NAME, U31, U63, text
 from plait.wire.kinds import FEATURE_RECEIVE
 from plait.wire.messages import Ok, Settled
 from plait.wire.pinning import PinnedName
 from plait.wire.receive import CancelReceive, Receive, ReceiveResponse, SettleReceived, read_received
+
+_RECEIPT = text(4_096)
+"""Validator for an encoded receipt. JSON can take six characters for each byte of the subscription name."""
 
 
 class _Receipt(NamedTuple):
@@ -40,7 +43,7 @@ class _Receipt(NamedTuple):
     @classmethod
     def decode(cls, receipt: str) -> _Receipt:
         try:
-            values = json.loads(base64.urlsafe_b64decode(NAME(receipt) + "=="))
+            values = json.loads(base64.urlsafe_b64decode(_RECEIPT(receipt) + "=="))
             checks = NAME, NAME, U63, U31, U63, U63
             return cls(*(check(value) for check, value in zip(checks, values, strict=True)))
         except (TypeError, ValueError):

@@ -1,13 +1,17 @@
 """The `plait.dead-letter.*` headers, which record why and where a message was dead-lettered.
 
 The headers `reason`, `queue`, `offset` and so on describe the latest event. `earlier` lists previous events, one
-per line, newest first. A redriven message keeps these headers.
+per line, newest first. Its fields are separated by spaces, so a queue name's spaces, newlines and percent signs are
+percent-encoded there. A redriven message keeps these headers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import NamedTuple
+from urllib.parse import unquote_to_bytes
+
+from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
 
 PREFIX = "plait.dead-letter."
 REASON = PREFIX + "reason"
@@ -28,8 +32,8 @@ _NAMES = (REASON, QUEUE, OFFSET, DELIVERIES, TIME, FIRST_DELIVERY)
 """Header names in the order of Death's fields, which is also the field order in an `earlier` line."""
 EARLIER_DEATHS_MAX = 10
 """Maximum earlier events kept per message. The oldest are dropped."""
-WORD_BYTES_MAX = 200
-"""Maximum size of a field in an earlier event, equal to the longest queue name."""
+WORD_BYTES_MAX = QUALIFIED_NAME_BYTES_MAX
+"""Maximum size of a field in an earlier event, before percent-encoding."""
 ERROR_BYTES_MAX = 2_048
 """Maximum size of the error text of a reject, in UTF-8."""
 FEATURE_ERROR = "error"
@@ -69,7 +73,7 @@ def died(headers: Headers, death: Death, unseen_before: int = 0) -> list[tuple[s
     """
     kept = [header for header in headers if not header[0].startswith(PREFIX)]
     lines = _lines(headers)[:EARLIER_DEATHS_MAX]
-    earlier = [(EARLIER, b"\n".join(b" ".join(line) for line in lines))] if lines else []
+    earlier = [(EARLIER, b"\n".join(b" ".join(map(_quote, line)) for line in lines))] if lines else []
     unseen = [(UNSEEN, str(unseen_before + 1).encode())] if unseen_before else []
     return [*kept, *death.headers(), *unseen, *earlier]
 
@@ -108,9 +112,17 @@ def _lines(headers: Headers) -> list[list[bytes]]:
     values = {name: value or b"" for name, value in headers if name.startswith(PREFIX)}
     if REASON not in values:
         return []
-    fields = [b"".join(values.get(name, b"").split())[:WORD_BYTES_MAX] or b"0" for name in _NAMES]
+    fields = [values.get(name, b"")[:WORD_BYTES_MAX] or b"0" for name in _NAMES]
     lines = (line.split(b" ") for line in values.get(EARLIER, b"").split(b"\n")[:EARLIER_DEATHS_MAX])
-    return [fields, *([field[:WORD_BYTES_MAX] for field in line] for line in lines if len(line) == len(_NAMES))]
+    return [fields, *(list(map(_unquote, line)) for line in lines if len(line) == len(_NAMES))]
+
+
+def _quote(field: bytes) -> bytes:
+    return field.replace(b"%", b"%25").replace(b" ", b"%20").replace(b"\n", b"%0A")
+
+
+def _unquote(field: bytes) -> bytes:
+    return unquote_to_bytes(field[: 3 * WORD_BYTES_MAX])[:WORD_BYTES_MAX]
 
 
 def _text(field: bytes) -> str:

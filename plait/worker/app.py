@@ -22,7 +22,7 @@ from plait.wire.fields import I31_MAX
 from plait.wire.filters import Filter
 from plait.worker.handler import Handler
 from plait.worker.runner import Policy, Runner, logger
-from plait.worker.sources import DEAD_LETTER_SUFFIX, QueueSource, Source, SubscriptionSource
+from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -261,4 +261,4 @@ def _check_names(*names: object) -> None:
 
 
 def _dead_letter_name(given: str | Queue | None, source: str) -> str:
-    return given.name if isinstance(given, Queue) else given or source + DEAD_LETTER_SUFFIX
+    return given.name if isinstance(given, Queue) else given or default_dead_letter_name(source)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any, NamedTuple
 
 from plait.client.browse import Browsable
@@ -13,6 +14,7 @@ from plait.client.consumer import Consumer
 from plait.client.reader import Position
 from plait.wire.errors import WrongKind
 from plait.wire.filters import Filter
+from plait.wire.names import NAME_BYTES_MAX
 
 DEAD_LETTER_SUFFIX = ".dead"
 
@@ -78,3 +80,12 @@ Source = QueueSource | SubscriptionSource
 async def _create_if_missing(client: Client, name: str) -> None:
     with suppress(WrongKind):  # a topic can receive dead letters too
         await client.queue(name)
+
+
+def default_dead_letter_name(source: str) -> str:
+    """Return "SOURCE.dead". If that is too long for a name, a hash replaces the end of `source`."""
+    encoded, room_bytes = source.encode(errors="replace"), NAME_BYTES_MAX - len(DEAD_LETTER_SUFFIX)
+    if len(encoded) > room_bytes:
+        digest = "-" + sha256(encoded).hexdigest()[:16]
+        source = encoded[: room_bytes - len(digest)].decode(errors="ignore") + digest
+    return source + DEAD_LETTER_SUFFIX

@@ -159,7 +159,7 @@ async def test_bad_joins_are_refused(tmp_path: Path) -> None:
             (NotFound, ("billing", "ann", "", ["nothing"], SESSION_MS)),
             (NotFound, ("billing", "ann", "", ["plait.subscriptions"], SESSION_MS)),
             (WrongKind, ("billing", "ann", "", ["jobs"], SESSION_MS)),
-            (NameInvalid, ("bad name", "ann", "", ["events"], SESSION_MS)),
+            (NameInvalid, ("bad\0name", "ann", "", ["events"], SESSION_MS)),
             (BadRequest, ("billing", "", "", ["events"], SESSION_MS)),
             (BadRequest, ("billing", "ann", "x" * 1000, ["events"], SESSION_MS)),
             (SettingInvalid, ("billing", "ann", "", ["events"], 1)),

@@ -294,7 +294,7 @@ async def test_invalid_join_raises(plait_broker: PlaitBroker) -> None:
         with pytest.raises(plait.SettingInvalid):
             topic.subscribe("billing", group=True, partitions=[0])
         with pytest.raises(plait.NameInvalid):
-            await anext(topic.subscribe("bad name", group=True))
+            await anext(topic.subscribe("bad\0name", group=True))
         with pytest.raises(plait.SettingInvalid):
             await anext(topic.subscribe("billing", group=True, session_s=0.001))
         await topic.delete()

@@ -229,7 +229,7 @@ async def test_names_and_settings_are_checked(plait_broker: PlaitBroker) -> None
         with pytest.raises(plait.WrongKind):
             await client.topic("orders")
         with pytest.raises(plait.NameInvalid):
-            await client.queue("no/slash")
+            await client.queue("no\0nul")
         with pytest.raises(plait.SettingInvalid, match="lease_ms"):
             await client.queue("other", lease_sm=5000)
         with pytest.raises(plait.NotFound):

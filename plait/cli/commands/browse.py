@@ -21,7 +21,7 @@ from plait.cli.common.options import (
     parse_header,
     parse_past_time,
 )
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client.browse import Browsable, State
 from plait.wire.dead_letters import shorten_error
@@ -234,11 +234,11 @@ def show_trace(open_target: OpenTarget, name: str, partition: int, offset: int, 
         ]
         if found.published_ms is not None:
             rows.insert(0, {"time": format_time(found.published_ms), "event": "published"})
-        print(f"message {offset} of {name}, partition {partition}: {found.state}")
+        print_line(f"message {offset} of {name}, partition {partition}: {found.state}")
         if rows:
             print_table(rows, TRACE_COLUMNS)
         for line in history_gaps(found):
-            print(line)
+            print_line(line)
 
     return with_client(options, work)
 
@@ -305,7 +305,7 @@ def _show(rows: list[dict[str, Any]], columns: tuple[str, ...], empty_text: str,
     if rows:
         print_table(rows, columns)
     else:
-        print(empty_text)
+        print_line(empty_text)
     if cursor is not None:
         print(f"next page: --after {cursor}")
 

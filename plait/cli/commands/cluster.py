@@ -9,7 +9,7 @@ from cyclopts import App
 
 from plait import Client, SettingInvalid
 from plait.cli.common.options import Options
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.config.values import format_size, is_none, parse_seconds, parse_size
 
@@ -42,7 +42,7 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
             print_table(lagging, LAGGING_COLUMNS)
         for node in nodes:
             for reason in node.get("not_ready", ()):
-                print(f"node {node['node']} is not ready: {reason}")
+                print_line(f"node {node['node']} is not ready: {reason}")
             if fenced := node.get("fenced"):
                 print(
                     f"warning: node {node['node']} has damaged or failed replicas ({fenced}), which its backlog "

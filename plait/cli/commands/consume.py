@@ -5,6 +5,7 @@ A message of a queue is acknowledged when it has been written to the output, whi
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -133,7 +134,7 @@ async def _from_queue(
     async def has_ready() -> bool:
         if (await queue.describe()).settings["paused"]:
             exit_codes.print_error(
-                f"queue {queue.name} is paused; resume it with: plait queue resume {queue.name}"
+                f"queue {queue.name} is paused; resume it with: plait queue resume {shlex.quote(queue.name)}"
             )
             return False
         return await _has_ready(queue)

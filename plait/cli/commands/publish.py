@@ -14,7 +14,7 @@ from plait import BadRequest, Client, Message, PlaitError, Producer, Queue, Topi
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
 from plait.cli.common.options import NOT_GIVEN, Flag, Options, Pairs, Size, flags_given, parse_header
-from plait.cli.common.output import Progress, print_json
+from plait.cli.common.output import Progress, print_json, print_line
 from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
 from plait.client.messages import encode_message
@@ -135,7 +135,7 @@ async def _publish_one(
         found = {"partition": receipt.partition, "offset": receipt.offset, "timestamp_ms": receipt.timestamp_ms}
         print_json(found)
     else:
-        print(f"published to {destination.name}, partition {receipt.partition}, offset {receipt.offset}")
+        print_line(f"published to {destination.name}, partition {receipt.partition}, offset {receipt.offset}")
 
 
 async def _publish_file(destination: Queue | Topic, file: InputFile, options: Options) -> None:
@@ -151,7 +151,7 @@ async def _publish_file(destination: Queue | Topic, file: InputFile, options: Op
         print_json({"published": count, "seconds": round(seconds, 3)})
     else:
         rate = f" ({count / seconds:,.0f} per second)" if seconds else ""
-        print(f"published {count:,} messages to {destination.name} in {seconds:.2f} s{rate}")
+        print_line(f"published {count:,} messages to {destination.name} in {seconds:.2f} s{rate}")
 
 
 async def _target(client: Client, name: str) -> Queue | Topic:

@@ -40,7 +40,7 @@ def create(
     Parameters
     ----------
     name
-        Queue name: letters, digits, dots, dashes and underscores.
+        Queue name: up to 255 bytes of UTF-8.
     partitions
         Number of partitions. Ordering and limits apply per partition. Default 1.
     lease

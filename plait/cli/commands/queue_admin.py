@@ -13,7 +13,7 @@ from cyclopts import Parameter
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
 from plait.cli.common.options import Duration, Flag, HiddenAlias, Options
-from plait.cli.common.output import Progress, print_json
+from plait.cli.common.output import Progress, print_json, print_line
 from plait.cli.common.session import usage_error, with_client
 from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
@@ -43,7 +43,7 @@ def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Opt
         if options.json:
             print_json({"purged": name, "records": records})
         else:
-            print(f"queue {name}: {records:,} messages removed")
+            print_line(f"queue {name}: {records:,} messages removed")
 
     return with_client(options, work)
 
@@ -102,7 +102,7 @@ def run_claim(
         if options.json:
             print_json({"claimed": label.partition(" ")[2], "records": len(claimed)})
         else:
-            print(f"{label}: {len(claimed):,} messages requeued")
+            print_line(f"{label}: {len(claimed):,} messages requeued")
 
     return with_client(options, work)
 

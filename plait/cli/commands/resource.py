@@ -12,7 +12,7 @@ from cyclopts import App
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
 from plait.cli.common.options import NOT_GIVEN, Options
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client import dead_letter
 from plait.config.exit_codes import print_error
@@ -69,7 +69,7 @@ def create(
         if options.json:
             print_json(found.details)
         else:
-            print(f"{kind} {name} is ready with {_pluralize(found.partitions, 'partition')}")
+            print_line(f"{kind} {name} is ready with {_pluralize(found.partitions, 'partition')}")
         await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
@@ -107,7 +107,8 @@ def describe(options: Options, kind: Kind, name: str) -> int:
         print()
         print_table(_partitions(found), PARTITION_COLUMNS[kind])
         for line in _pending_dead_letters(found):
-            print(f"\n{line}")
+            print()
+            print_line(line)
         if kind == "queue" and found.discarded:
             print(f"\ndiscarded: {format_discards(found.discarded)}")
         if subscriptions:
@@ -130,7 +131,7 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
         if options.json:
             print_json(found.details)
         else:
-            print(f"{kind} {name} has {_pluralize(found.partitions, 'partition')} now")
+            print_line(f"{kind} {name} has {_pluralize(found.partitions, 'partition')} now")
 
     return with_client(options, work)
 
@@ -144,7 +145,7 @@ def delete(options: Options, kind: Kind, name: str) -> int:
         if options.json:
             print_json({"deleted": name})
         else:
-            print(f"deleted {kind} {name}")
+            print_line(f"deleted {kind} {name}")
         await warnings.warn_deleted_target(client, name)
 
     return with_client(options, work)
@@ -358,7 +359,7 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int
             print_json(found.details)
         else:
             summary = ", ".join(f"{key}={format_setting(key, found.settings[key])}" for key in settings)
-            print(f"updated {kind} {name}: {summary}")
+            print_line(f"updated {kind} {name}: {summary}")
         await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
@@ -372,6 +373,6 @@ def pause(options: Options, name: str, *, paused: bool) -> int:
             print_json(found.details)
         else:
             summary = "paused" if paused else "resumed"
-            print(f"{summary} queue {name}")
+            print_line(f"{summary} queue {name}")
 
     return with_client(options, work)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
@@ -24,7 +25,7 @@ from plait.cli.commands.resource import (
 )
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import NOT_GIVEN, Duration, Flag, HiddenAlias, Options, parse_position
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
 from plait.client.browse import Browsable
@@ -63,7 +64,9 @@ def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
         elif found:
             print_table([_row(each) for each in found], COLUMNS)
         else:
-            print(f"topic {topic} has no subscriptions; create one with: plait subscription create {topic} NAME")
+            print_line(
+                f"topic {topic} has no subscriptions; create one with: plait subscription create {shlex.quote(topic)} NAME"
+            )
         warn_failures(found)
         warn_missing_targets(found)
 
@@ -92,7 +95,7 @@ def create(
     topic
         Topic name.
     name
-        Subscription name: letters, digits, dots, dashes and underscores.
+        Subscription name: up to 255 bytes of UTF-8.
     from_
         Start position: earliest (default), latest, an offset, an age (1h) or a time (2026-01-31T12:00:00Z).
     max_deliveries
@@ -114,7 +117,7 @@ def create(
         if options.json:
             print_json(created)
         else:
-            print(f"subscription {name} of topic {topic} is ready")
+            print_line(f"subscription {name} of topic {topic} is ready")
         await warn_missing_dead_letter_queue(client, dead_letter)
 
     return with_client(options, work)
@@ -178,7 +181,7 @@ def delete(
         if options.json:
             print_json({"deleted": name})
         else:
-            print(f"deleted subscription {name} of topic {topic}")
+            print_line(f"deleted subscription {name} of topic {topic}")
 
     return with_client(options, work)
 

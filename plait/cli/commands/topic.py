@@ -33,7 +33,7 @@ def create(
     Parameters
     ----------
     name
-        Topic name: letters, digits, dots, dashes and underscores.
+        Topic name: up to 255 bytes of UTF-8.
     partitions
         Number of partitions. Ordering applies per partition. Default 1.
     retention

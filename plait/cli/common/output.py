@@ -21,6 +21,11 @@ def print_json(value: Any, file: TextIO | None = None) -> None:
     print(escape_json(msgspec.json.encode(value, enc_hook=str)).decode(), file=file)
 
 
+def print_line(text: str) -> None:
+    """Print one line that may contain names, escaping control characters."""
+    print(escape(text))
+
+
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:
     """Print rows as a table, with numeric columns aligned to the right."""
     texts = [[format_cell(row.get(column)) for column in columns] for row in rows]

@@ -107,7 +107,7 @@ def test_conflicting_create_reports_the_difference(harness):
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        (CreateTopic("queue", "a b", {}, 1), errors.NameInvalid),
+        (CreateTopic("queue", "a\0b", {}, 1), errors.NameInvalid),
         (CreateTopic("queue", "plait.own", {}, 1), errors.NameInvalid),
         (CreateTopic("stream", "s", {}, 1), errors.SettingInvalid),
         (CreateTopic("queue", "q", {"parts": 3}, 1), errors.SettingInvalid),

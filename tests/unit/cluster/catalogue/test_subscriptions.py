@@ -64,7 +64,7 @@ def test_create_is_idempotent_and_rejects_different_settings(harness: CatalogueH
         (Subscribe("nothing", "s", {}, 5), errors.NotFound),
         (Subscribe("jobs", "s", {}, 5), errors.WrongKind),
         (Subscribe(c.COORDINATOR_TOPIC, "s", {}, 5), errors.NotFound),
-        (Subscribe("events", "no name", {}, 5), errors.NameInvalid),
+        (Subscribe("events", "no\0name", {}, 5), errors.NameInvalid),
         (Subscribe("events", "s", {"start": -1}, 5), errors.SettingInvalid),
         (Subscribe("events", "s", {"start": True}, 5), errors.SettingInvalid),
         (Subscribe("events", "s", {"durable": 1}, 5), errors.SettingInvalid),

@@ -12,6 +12,8 @@ from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.model.commands import (
     ActivateFeatures,
     AddNode,
+    Bootstrap,
+    ChangeTopic,
     Command,
     CreateTopic,
     RegisterNode,
@@ -20,6 +22,7 @@ from cluster.model.commands import (
 )
 from cluster.model.definition_commands import ChangeClusterSettings, CreateVirtualHost, DeclareExchange, PutUser
 from cluster.model.features import ATTRIBUTES_FEATURE, DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES
+from cluster.model.subscription_commands import Subscribe
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
@@ -147,3 +150,26 @@ def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
     restored_catalogue = harness.restored()
     assert restored_catalogue.features_used == ATTRIBUTES_FEATURE
     assert restored_catalogue.topic("q").settings.delay_ms == 5
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        CreateTopic("queue", "a b", {}, 5),
+        CreateTopic("queue", "x" * 201, {}, 5),
+        CreateTopic("queue", "q", {"dead_letter": "a:b"}, 5),
+        ChangeTopic("jobs", {"dead_letter": "a:b"}, 5),
+        Subscribe("events", "a b", {}, 5),
+        Subscribe("events", "s", {"dead_letter": "a:b"}, 5),
+    ],
+)
+def test_names_that_level_5_logged_and_refused_are_refused_on_replay(command: Command):
+    harness = CatalogueHarness()
+    harness.value(Bootstrap("here", 0))
+    harness.value(RegisterNode(1, "n1", 1, 1, features=5))
+    harness.value(CreateTopic("queue", "jobs", {}, 2))
+    harness.value(CreateTopic("topic", "events", {}, 2))
+    harness.refused(command, errors.Unavailable)
+    harness.value(RegisterNode(1, "n1", 6, 2, features=FEATURES))
+    assert harness.changes(command)
+    assert harness.restored().features_used == FEATURES

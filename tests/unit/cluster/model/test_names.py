@@ -11,7 +11,10 @@ CHECKS = [names.check_topic_name, names.check_queue_name, names.check_subscripti
 
 
 @pytest.mark.parametrize("check", CHECKS)
-@pytest.mark.parametrize("name", ["a", "orders", "Orders-2.eu_west", "...", ".a", "plait", "plaits.x", "x" * 200])
+@pytest.mark.parametrize(
+    "name",
+    ["a", "...", ".a", "plait", "plaits.x", "a/b c\n", "me@host:5672", "x" * 255, "n" * 40 + "." + "€" * 85],
+)
 def test_valid_names_are_accepted(check, name):
     assert check(name) == name
 
@@ -19,7 +22,21 @@ def test_valid_names_are_accepted(check, name):
 @pytest.mark.parametrize("check", CHECKS)
 @pytest.mark.parametrize(
     "name",
-    ["", ".", "..", "a b", "a/b", "a\n", "é", "\u0665", "a\x00", "plait.x", "plait.", "x" * 201, None, 5, b"a"],
+    [
+        "",
+        ".",
+        "..",
+        "a\x00",
+        "a\x1f",
+        "\ud800",
+        "plait.x",
+        "plait.",
+        "é" * 128,
+        "a@0123456789abcdef:1",
+        None,
+        5,
+        b"a",
+    ],
 )
 def test_invalid_names_are_rejected(check, name):
     with pytest.raises(NameInvalid):
@@ -47,5 +64,5 @@ def test_namespace_prefix_round_trips():
 
 
 def test_the_message_names_the_limit():
-    with pytest.raises(NameInvalid, match=r"201 characters.*at most 200"):
-        names.check_topic_name("x" * 201)
+    with pytest.raises(NameInvalid, match=r"256 bytes.*at most 255"):
+        names.check_topic_name("shop." + "x" * 256)

@@ -135,7 +135,7 @@ def test_invalid_partition_or_offset_is_rejected(position: tuple[int, int]) -> N
         encode_command(CommitOffsets("audit", 1, (position,), 1))
 
 
-@pytest.mark.parametrize("name", ["", "x" * 256, "é" * 128, "\ud800"])
+@pytest.mark.parametrize("name", ["", "x" * 301, "é" * 151, "\ud800"])
 def test_a_name_that_cannot_be_stored_is_refused(name: str) -> None:
     with pytest.raises(NameInvalid):
         encode_command(ForgetSubscription(name))

@@ -42,5 +42,11 @@ def test_arbitrary_history_header_is_parsed_and_stays_bounded(said: list[tuple[s
     forged = [(PREFIX + name, value) for name, value in said]
     headers = died(forged, FIRST)
     assert read_deaths(headers)[0] == FIRST
-    assert len(dict(headers).get(EARLIER) or b"") <= (EARLIER_DEATHS_MAX + 1) * 6 * (WORD_BYTES_MAX + 1)
+    assert len(dict(headers).get(EARLIER) or b"") <= (EARLIER_DEATHS_MAX + 1) * 6 * (3 * WORD_BYTES_MAX + 1)
     assert died(headers, SECOND)[-1][0] == EARLIER
+
+
+@given(st.text(" \n\r%20Aя/", min_size=1, max_size=150))
+def test_any_queue_name_survives_in_the_history(name: str) -> None:
+    death = FIRST._replace(queue=name)
+    assert read_deaths(died(died(died([], death), death), death)) == [death] * 3
