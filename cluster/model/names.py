@@ -66,7 +66,7 @@ def check_namespace(namespace: str) -> str:
 
 
 def feature_of_name(name: object) -> int:
-    """Return the feature level required to store a name. An invalid name needs none, since every level refuses it."""
+    """Return the feature level required to store a name. An invalid name needs none: all levels refuse it."""
     if not isinstance(name, str) or _BASIC_NAME.fullmatch(name):
         return FIRST_FEATURE
     try:

@@ -1,8 +1,8 @@
 """The `plait.dead-letter.*` headers, which record why and where a message was dead-lettered.
 
 The headers `reason`, `queue`, `offset` and so on describe the latest event. `earlier` lists previous events, one
-per line, newest first. Its fields are separated by spaces, so a queue name's spaces, newlines and percent signs are
-percent-encoded there. A redriven message keeps these headers.
+per line, newest first. Its fields are separated by spaces, so a queue name's spaces, newlines and percent signs
+are percent-encoded there. A redriven message keeps these headers.
 """
 
 from __future__ import annotations

@@ -41,7 +41,8 @@ async def use(client, name):
         (message,) = await source.receive()
         await message.reject()
     await arrived(last, 1)
-    assert [death.queue for death in (await last.peek())[0].deaths] == [dead.name, queue.name]
+    (letter,) = await last.peek()
+    assert [death.queue for death in letter.deaths] == [dead.name, queue.name]
     assert (await last.redrive()).moved == (await dead.redrive(to=queue.name)).moved == 1
 
     await topic.create_subscription("s" + name, dead_letter=dead.name)
@@ -104,7 +105,7 @@ async def test_names_work_in_every_feature(plait_broker):
             tasks.start_soon(use_and_check, name)
 
 
-@pytest.mark.parametrize("name", ["--json", "-5", "007", "null", '["a"]', "a\n\x1b[2J б"])
+@pytest.mark.parametrize("name", ["--json", "-5", "007", "null", '["a"]', "a\n\x1b[2J я"])
 def test_cli_takes_and_prints_names_as_text(plait_broker, name):
     def cli(*arguments):
         env = {**os.environ, "PLAIT_SERVER": plait_broker.address, "PLAIT_NAMESPACE": plait_broker.namespace}
@@ -124,7 +125,7 @@ def test_cli_takes_and_prints_names_as_text(plait_broker, name):
 
 async def test_errors_show_names_without_the_namespace(plait_broker):
     async with plait_broker.connect() as client:
-        for name in ("заказы", "me@host:5672", f"a/{plait_broker.namespace}.b"):
+        for name in ("заказы", "me@host:5672", " a"):
             with pytest.raises(plait.NotFound, match=f"no topic or queue '{name}'"):
                 await client.describe(name)
 

@@ -65,7 +65,8 @@ def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
             print_table([_row(each) for each in found], COLUMNS)
         else:
             print_line(
-                f"topic {topic} has no subscriptions; create one with: plait subscription create {shlex.quote(topic)} NAME"
+                f"topic {topic} has no subscriptions; "
+                f"create one with: plait subscription create {shlex.quote(topic)} NAME"
             )
         warn_failures(found)
         warn_missing_targets(found)

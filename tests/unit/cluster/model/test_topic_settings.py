@@ -100,7 +100,7 @@ def test_dead_letter_overflow_needs_a_queue_to_go_to():
 
 def test_a_dead_letter_queue_needs_a_legal_name():
     with pytest.raises(SettingInvalid, match="dead_letter"):
-        s.settings_from("queue", {"dead_letter": "a b"})
+        s.settings_from("queue", {"dead_letter": "a\0b"})
 
 
 def test_record_limit_cannot_exceed_the_broker_limit():
