@@ -20,7 +20,12 @@ from cluster.model.features import (
     FIRST_FEATURE,
 )
 from cluster.model.names import feature_of_name
-from cluster.model.subscription_commands import SUBSCRIPTION_NUMBERS, ChangeSubscription, Subscribe, SubscriptionCommand
+from cluster.model.subscription_commands import (
+    SUBSCRIPTION_NUMBERS,
+    ChangeSubscription,
+    Subscribe,
+    SubscriptionCommand,
+)
 from cluster.model.topic_settings import feature_of_settings
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer

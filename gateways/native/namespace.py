@@ -34,7 +34,8 @@ class Namespace:
                 f"{NAMESPACE_RESERVED!r})"
             )
         self.prefix = f"{name}." if name else ""
-        self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){re.escape(self.prefix)}(?!$)")
+        prefix = re.escape(self.prefix)
+        self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){prefix}(?=\S)|(?<='){prefix}")
         self._cache: dict[str, str] = {}
 
     def qualify(self, name: str) -> str:

@@ -56,7 +56,7 @@ class DeadLetterMover:
         source: RecordCache,
         tasks: Tasks,
         clock: Clock,
-        send: SendBatch,
+        send: Callable[[str, int, bytes], Promise[Published]],
         moved: Callable[[Range], Promise[None]],
         dropped: Callable[[Range], Promise[Any]] | None = None,
     ) -> None:

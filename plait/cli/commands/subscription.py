@@ -150,7 +150,7 @@ def set_(topic: str, name: str, /, *settings: str, options: Options = Options())
             print_json(changed)
         else:
             summary = ", ".join(f"{key}={format_setting(key, value)}" for key, value in values.items())
-            print(f"updated subscription {name} of topic {topic}: {summary}")
+            print_line(f"updated subscription {name} of topic {topic}: {summary}")
         await warn_missing_dead_letter_queue(client, values.get("dead_letter"))
 
     return with_client(options, work)

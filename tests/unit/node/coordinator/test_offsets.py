@@ -142,7 +142,7 @@ def test_a_name_that_cannot_be_stored_is_refused(name: str) -> None:
 
 
 def test_longest_name_is_accepted() -> None:
-    longest = "x" * offsets.SUBSCRIPTION_NAME_BYTES_MAX
+    longest = "x" * offsets.QUALIFIED_NAME_BYTES_MAX
     assert positions_after(CommitOffsets(longest, 1, ((0, 1),), 1)).subscriptions(1) == [longest]
 
 
