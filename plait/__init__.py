@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from plait.wire.errors import StorageDamaged as StorageDamaged
     from plait.wire.errors import StorageFull as StorageFull
     from plait.wire.errors import TimedOut as TimedOut
+    from plait.wire.errors import TlsFailed as TlsFailed
     from plait.wire.errors import TransactionAborted as TransactionAborted
     from plait.wire.errors import Unavailable as Unavailable
     from plait.wire.errors import UnsupportedVersion as UnsupportedVersion
@@ -116,6 +117,7 @@ _EXPORTS = {
         "StorageDamaged",
         "StorageFull",
         "TimedOut",
+        "TlsFailed",
         "TransactionAborted",
         "Unavailable",
         "UnsupportedVersion",

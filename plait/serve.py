@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from plait.config import exit_codes
+from plait.config.certificates import Certificate, client_certificate, peer_certificate
 from plait.config.descriptors import (
     DescriptorBudget,
     descriptor_budget,
@@ -95,6 +96,8 @@ class StartupPlan:
     warnings: Sequence[str]
     """One warning for each exposed, unauthenticated listener."""
     descriptors: DescriptorBudget
+    client_certificate: Certificate | None
+    peer_certificate: Certificate | None
 
 
 def serve(settings: Settings) -> int:
@@ -117,12 +120,29 @@ def serve(settings: Settings) -> int:
 def plan_startup(settings: Settings) -> StartupPlan:
     """Validate the settings before anything starts. Raises SettingsError."""
     addresses, secret = find_addresses(settings), cluster_secret(settings)
-    listeners = [native_listener(addresses.native), peer_listener(addresses.peer, bool(secret))]
+    client, peer = client_certificate(settings), peer_certificate(settings)
+    peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
+    tls = client is not None
+    listeners = [
+        # With TLS, `_check_authentication` decides, because only the cluster knows whether it has users.
+        native_listener(addresses.native, tls, tls or bool(getattr(settings, "admin_password_file", ""))),
+        peer_listener(addresses.peer, bool(secret) or peers_verified),
+    ]
     if addresses.http is not None:
-        listeners.append(http_listener(addresses.http))
-    return StartupPlan(
-        addresses, secret, check_exposure(listeners, settings.insecure, resolve_host), descriptor_budget()
-    )
+        listeners.append(http_listener(addresses.http, tls))
+    warnings = check_exposure(listeners, settings.insecure, resolve_host)
+    return StartupPlan(addresses, secret, warnings, descriptor_budget(), client, peer)
+
+
+def _check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
+    """Finish the exposure check of a client port with TLS, before it opens. Raises SettingsError."""
+    import structlog
+
+    if plan.client_certificate is not None:
+        authenticated = has_users or (bool(settings.tls_client_ca) and settings.tls_client_auth != "optional")
+        listener = native_listener(plan.addresses.native, True, authenticated)
+        for warning in check_exposure([listener], settings.insecure, resolve_host):
+            structlog.get_logger("plait.serve").warning("not guarded", why=warning)
 
 
 def find_addresses(settings: Settings) -> Addresses:
@@ -200,7 +220,7 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
     from plait.wire.errors import PlaitError
     from replication.storage.damage import StorageFailed, StorageLocked
 
-    expected = (OSError, PlaitError, StorageFailed, StorageLocked)
+    expected = (OSError, PlaitError, SettingsError, StorageFailed, StorageLocked)
     logging.configure(settings.log.format, settings.log.level)
     for name, hint in unknown_variables(os.environ).items():
         structlog.get_logger("plait.serve").warning("unknown variable ignored", variable=name, fix=hint)
@@ -216,6 +236,9 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
             return exit_codes.INTERRUPTED
         if not all(isinstance(cause, expected) for cause in causes):
             raise
+        if isinstance(causes[0], SettingsError):
+            exit_codes.print_error(str(causes[0]))
+            return exit_codes.USAGE
         exit_codes.print_error(_format_error(causes[0], settings))
         return exit_codes.FAILED
     finally:
@@ -232,6 +255,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import STOPPING, Health
     from plait.config import logging
+    from plait.serve_tls import BrokerTls
     from replication.runtime.real import real_environment
 
     health = Health()
@@ -240,8 +264,12 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
         async with trio.open_nursery() as nursery:
             environment = real_environment(settings.data, nursery, dedicated=True)
             metrics = MetricsCollector(environment, health)
-            http = await _open_http(environment, settings, plan, metrics)
-            node = await _open_node(environment, node_settings(settings, plan), health, signals)
+            tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
+            await nursery.start(tls.reload_forever)
+            metrics.sources.append(tls.put_metrics)
+            http = await _open_http(tls.for_clients("http"), settings, plan, metrics)
+            peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
+            node = await _open_node(peer_environment, node_settings(settings, plan), health, signals)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
@@ -251,7 +279,8 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 refusals_max=plan.descriptors.transient,
                 heartbeat_timeout_s=settings.heartbeat_timeout_s,
             )
-            gateway = NativeGateway(environment, node.broker, *plan.addresses.native, limits)
+            _check_authentication(settings, plan, False)
+            gateway = NativeGateway(tls.for_clients("native"), node.broker, *plan.addresses.native, limits)
             native = join_address(*await gateway.start())
             nursery.start_soon(gateway.run, name="native gateway")
             metrics.node = node

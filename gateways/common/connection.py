@@ -14,8 +14,8 @@ import trio
 from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Session
-from plait.wire.errors import LimitReached, PlaitError, TimedOut
-from replication.runtime.environment import Clock, Stream
+from plait.wire.errors import LimitReached, PlaitError, TimedOut, TlsFailed
+from replication.runtime.environment import Clock, Stream, TlsRequired
 from replication.runtime.turn import Stage, Turn
 
 HANDSHAKE_READ_BYTES = 4 * 1024
@@ -154,7 +154,7 @@ class Connection:
 
     async def _handshake(self) -> bool:
         with self._reading:
-            while data := await self._stream.receive_some(HANDSHAKE_READ_BYTES):
+            while data := await self._receive_handshake():
                 if self._session is None:
                     self._session = self._owner.new_session(self)
                 self._feed(self._session, data)
@@ -168,6 +168,14 @@ class Connection:
         if session is not None and session.closing:
             await self._send_final_error(session)
         return False
+
+    async def _receive_handshake(self) -> bytes | bytearray:
+        try:
+            return await self._stream.receive_some(HANDSHAKE_READ_BYTES)
+        except TlsRequired as refusal:
+            refusal.report()
+            self._last_error = TlsFailed("this port requires TLS; turn it on in the client, as with plaits://")
+            return b""
 
     async def _send_final_error(self, session: Session) -> None:
         with trio.move_on_after(FINAL_ERROR_S):

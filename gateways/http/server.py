@@ -14,7 +14,7 @@ from gateways.http.limits import HttpLimits
 from gateways.http.requests import HttpError, Request, RequestReader
 from gateways.http.responses import Response, encode, json_response
 from gateways.http.routes import HttpRoutes
-from replication.runtime.environment import Environment, Stream
+from replication.runtime.environment import Environment, Stream, TlsRequired
 
 READ_BYTES = 4 * 1024
 LINGER_S = 1.0
@@ -25,6 +25,8 @@ LINGER_BYTES_MAX = 1024 * 1024
 """Maximum input that a closing connection reads and discards while it waits for the client to close."""
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors."""
+PROBE_PATHS = ("/healthz", "/readyz")
+"""Paths that a TLS port also serves in plaintext, because health checkers have no certificates."""
 
 _logger = structlog.get_logger("plait.gateways.http")
 
@@ -86,7 +88,10 @@ class HttpGateway:
     async def _serve(self, stream: trio.abc.Stream, number: int, scope: trio.CancelScope) -> None:
         try:
             with scope:
-                await self._serve_requests(stream)
+                try:
+                    await self._serve_requests(stream)
+                except TlsRequired as plaintext:
+                    await self._serve_requests(stream, plaintext)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client disconnected
         except Exception as error:  # a bug in one connection must not stop the gateway
@@ -95,7 +100,7 @@ class HttpGateway:
             self._connections.pop(number, None)
             await trio.aclose_forcefully(stream)
 
-    async def _serve_requests(self, stream: trio.abc.Stream) -> None:
+    async def _serve_requests(self, stream: trio.abc.Stream, plaintext: TlsRequired | None = None) -> None:
         """Serve requests until the client disconnects, sends a bad request or times out."""
         reader = RequestReader(self.limits)
         while True:
@@ -105,6 +110,10 @@ class HttpGateway:
                 await self._send_error(stream, refusal)
                 return
             for request in requests:
+                if plaintext is not None and request.path not in PROBE_PATHS:
+                    plaintext.report()
+                    await self._send_error(stream, HttpError(400, "this port requires TLS, so use https://"))
+                    return
                 await self._respond(stream, request)
                 if not request.keep_alive:
                     await _linger(stream)

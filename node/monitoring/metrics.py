@@ -120,3 +120,17 @@ PEER_LOST = Metric("peer_connections_lost_total", "counter", "Connections to oth
 PEER_REFUSED = Metric(
     "peer_handshakes_refused_total", "counter", "Connections to or from nodes that were refused."
 )
+
+TLS_EXPIRY = Metric(
+    "tls_certificate_expiry_timestamp_seconds",
+    "gauge",
+    "Unix time at which the certificate in use expires.",
+    ("certificate",),
+)
+TLS_RELOAD_FAILED = Metric(
+    "tls_reload_failed",
+    "gauge",
+    "1 if the certificate's files could not be reloaded; see the log.",
+    ("certificate",),
+)
+TLS_FAILURES = Metric("tls_failures_total", "counter", "Connections that failed because of TLS.", ("port",))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import threading
 from collections.abc import Generator, Mapping, Sequence
 from copy import copy
@@ -15,7 +16,7 @@ from plait.client.accumulator import (
     Accumulator,
     AccumulatorOptions,
 )
-from plait.client.address import parse_addresses
+from plait.client.address import parse_target
 from plait.client.connection import Connection
 from plait.client.dead_letter import plain_settings, warn_if_missing
 from plait.client.destination import Description as Description
@@ -33,6 +34,7 @@ from plait.client.queue_admin import delete
 from plait.client.reader import locate
 from plait.client.replies import Replies
 from plait.client.tasks import BackgroundTasks
+from plait.client.tls import FilePath, tls_context, with_tls
 from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
 from plait.wire.errors import NotFound, SettingInvalid, WrongKind
@@ -329,15 +331,20 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     end it with `Client.close`.
 
     - `address`: "host:port" or "plait://host:port", or a list or comma-separated string of them to try in turn.
+      "plaits://host:port" uses TLS and verifies the host name.
     - `namespace`: an isolated set of topics and queues.
     - `name`: the client name shown in the broker's logs.
     - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
       disconnected for this long raises Unavailable.
     - `connect_timeout_s`: seconds to wait for the first connection.
+    - `tls_ca`: a PEM file with the CAs to trust. The default is PLAIT_TLS_CA, or else the system's CAs.
+    - `tls_cert`, `tls_key`: PEM files with a client certificate and its key. The defaults are
+      PLAIT_TLS_CLIENT_CERT and PLAIT_TLS_CLIENT_KEY.
+    - `ssl_context`: replaces these three. Any of the four turns TLS on for an address without a scheme.
     - `outside`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
 
     Leaving the block flushes publishes, cancels consumers and disconnects. Raises Unavailable if no broker
-    responds, UnsupportedVersion, or BadRequest for an invalid address.
+    responds, TlsFailed, UnsupportedVersion, or BadRequest for an invalid address.
     """
 
     def __init__(
@@ -348,14 +355,20 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         name: str = "",
         deadline_s: Duration = DEADLINE_S,
         connect_timeout_s: Duration = CONNECT_TIMEOUT_S,
+        tls_ca: FilePath | None = None,
+        tls_cert: FilePath | None = None,
+        tls_key: FilePath | None = None,
+        ssl_context: ssl.SSLContext | None = None,
         outside: ClientEnvironment | None = None,
     ) -> None:
-        self._addresses = parse_addresses(address)
+        target = parse_target(address)
+        self._addresses = target.addresses
         self._namespace = namespace
         self._name = name
         self._deadline_s = seconds(deadline_s)
         self._connect_timeout_s = seconds(connect_timeout_s)
-        self._environment = outside if outside is not None else ClientEnvironment()
+        context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
+        self._environment = with_tls(outside if outside is not None else ClientEnvironment(), context)
         self._client: Client | None = None
 
     def __await__(self) -> Generator[Any, None, Client]:

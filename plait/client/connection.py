@@ -35,6 +35,7 @@ from plait.wire.errors import (
     OutcomeUnknown,
     PlaitError,
     TimedOut,
+    TlsFailed,
     Unavailable,
 )
 from plait.wire.layouts import READ_ONLY
@@ -331,7 +332,8 @@ class Connection:
                     await self._handshake(stream, core, address)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
-                if isinstance(error, PlaitError) and not error.retriable:
+                self.fatal = self._failover.on_failed_attempt(error)
+                if isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
                     self.fatal = error  # a retry would get the same response
             if core.welcome is not None and stream is not None:
                 await self._serve(stream, core)

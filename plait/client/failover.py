@@ -15,7 +15,7 @@ from random import Random
 
 from plait.client.address import parse_addresses
 from plait.client.backoff import Backoff
-from plait.wire.errors import BadRequest, NotLeader
+from plait.wire.errors import BadRequest, NotLeader, TlsFailed
 
 NO_LEADER_S = 1.0
 """How long a broker may report no leader before the client tries another."""
@@ -39,6 +39,7 @@ class Failover:
         self._failures = Backoff(random)
         self._redirects = Backoff(random)
         self._wait_s = 0.0
+        self._failed: dict[Address, TlsFailed | None] = {}  # since the last connection
         self._up_since_s: float | None = None
         self._leaderless_since_s: float | None = None
 
@@ -64,6 +65,18 @@ class Failover:
         self._node_addresses[node_id] = self._current
         self._up_since_s = now_s
         self._failures.reset()
+        self._failed.clear()
+
+    def on_failed_attempt(self, error: Exception) -> TlsFailed | None:
+        """Return the TLS failure that ends reconnection, so that one node's certificate does not.
+
+        Every address must have failed: with TlsFailed, or before the first connection in any way.
+        """
+        self._failed[self._current] = error if isinstance(error, TlsFailed) else None
+        if any(address not in self._failed for address in self.addresses):
+            return None
+        errors = [self._failed[address] for address in self.addresses]
+        return None if self._node_addresses and None in errors else next(filter(None, errors), None)
 
     def on_disconnect(self, now_s: float) -> None:
         """Record a disconnect or failed attempt, and compute the next delay."""

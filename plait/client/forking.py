@@ -12,16 +12,18 @@ from anyio.abc import SocketAttribute, SocketStream
 
 from plait.client.environment import Stream
 from plait.client.sockets import AsyncioStream, TrioStream
+from plait.client.tls import TlsStream
 
 _sockets: dict[Stream, socket.socket] = {}
 
 
 def track(stream: Stream) -> None:
     """Release the stream's socket in any child that is forked before `untrack`."""
-    if isinstance(stream, AsyncioStream | TrioStream):
-        _sockets[stream] = stream.raw_socket
-    elif isinstance(stream, SocketStream):
-        _sockets[stream] = stream.extra(SocketAttribute.raw_socket)
+    tcp = stream.inner if isinstance(stream, TlsStream) else stream
+    if isinstance(tcp, AsyncioStream | TrioStream):
+        _sockets[stream] = tcp.raw_socket
+    elif isinstance(tcp, SocketStream):
+        _sockets[stream] = tcp.extra(SocketAttribute.raw_socket)
 
 
 def untrack(stream: Stream) -> None:

@@ -10,6 +10,7 @@ import anyio
 from plait.client.environment import Stream
 from plait.client.event_loop import Event, new_event
 from plait.client.sockets import RECEIVE_BYTES_MAX, AsyncioStream
+from plait.client.tls import TlsStream
 from plait.wire.errors import PlaitError
 
 ENDED = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, PlaitError)
@@ -32,7 +33,30 @@ class Transport(Protocol):
 
 
 def transport_for(stream: Stream) -> Transport:
+    if isinstance(stream, TlsStream):
+        return TlsTransport(stream)
     return stream if isinstance(stream, AsyncioStream) else TaskTransport(stream)
+
+
+class TlsTransport:
+    """Encrypts and decrypts in the callbacks of the underlying stream's transport."""
+
+    def __init__(self, stream: TlsStream) -> None:
+        self._stream = stream
+        self._inner = transport_for(stream.inner)
+
+    async def run(self, on_data: Callable[[bytes], None], outgoing: Callable[[], bytes | None]) -> None:
+        def encrypted() -> bytes | None:
+            data = outgoing()
+            return None if data is None else self._stream.encrypt(data)
+
+        await self._inner.run(lambda records: on_data(self._stream.decrypt(records)), encrypted)
+
+    def write_soon(self) -> None:
+        self._inner.write_soon()
+
+    async def send(self, item: bytes, /) -> None:
+        await self._inner.send(self._stream.encrypt(item))
 
 
 class TaskTransport:

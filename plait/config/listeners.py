@@ -1,7 +1,7 @@
 """Startup check that no unauthenticated listener is exposed to other machines.
 
-A listener must be on loopback or require authentication. Otherwise the broker refuses to start, or with --insecure
-logs a warning.
+A listener must be on loopback or protected. Otherwise the broker refuses to start, or with --insecure logs a
+warning.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from plait.config.settings import SettingsError
 Address = tuple[str, int]
 Resolve = Callable[[str], Iterable[str]]
 """Resolves a host name to all its IP addresses. Raises OSError if resolution fails."""
+_TLS_HINT = "give --tls-cert, --tls-key"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,22 +33,25 @@ class Listener:
     """What an unauthenticated connection can do."""
 
 
-def native_listener(address: Address) -> Listener:
-    """Describe the native client listener, which has no authentication."""
-    return Listener("native", address, False, "unauthenticated clients")
+def native_listener(address: Address, tls: bool = False, authenticated: bool = False) -> Listener:
+    """Describe the native client listener, which needs both TLS and authentication."""
+    if authenticated and not tls:
+        return Listener(
+            "native", address, False, "eavesdroppers", _TLS_HINT, "read or hijack connections on its network"
+        )
+    hint = "give --admin-password-file" if tls else f"{_TLS_HINT} and --admin-password-file"
+    return Listener("native", address, tls and authenticated, "unauthenticated clients", hint)
 
 
-def http_listener(address: Address) -> Listener:
-    """Describe the read-only health and metrics listener."""
-    return Listener(
-        "http", address, False, "unauthenticated HTTP clients", allowed_action="read health and metrics"
-    )
+def http_listener(address: Address, tls: bool = False) -> Listener:
+    """Describe the read-only health and metrics listener, which needs only TLS."""
+    return Listener("http", address, tls, "unauthenticated HTTP clients", _TLS_HINT, "read health and metrics")
 
 
-def peer_listener(address: Address, has_secret: bool) -> Listener:
-    """Describe the peer listener, which is authenticated if a cluster secret is set."""
+def peer_listener(address: Address, authenticated: bool) -> Listener:
+    """Describe the peer listener, which is authenticated by a cluster secret or by required mutual TLS."""
     auth_hint = "give all nodes the same --cluster-secret-file"
-    return Listener("peer", address, has_secret, "unauthenticated peers", auth_hint)
+    return Listener("peer", address, authenticated, "unauthenticated peers", auth_hint)
 
 
 def check_exposure(listeners: Iterable[Listener], insecure: bool, resolve: Resolve) -> list[str]:

@@ -21,7 +21,9 @@ from plait.config.values import BOOLEANS, format_size, parse_seconds, parse_size
 from plait.wire.addresses import PORT_MAX, split_address
 
 VARIABLE_PREFIX = "PLAIT_"
-VARIABLES_OF_OTHERS = frozenset({"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE"})
+VARIABLES_OF_OTHERS = frozenset(
+    {"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"}
+)
 """PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(
     r"PLAIT(_.*)?_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP)(_.*)?)|PLAIT_ENV_.*"
@@ -170,10 +172,41 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     cluster_secret_file: Annotated[
         str, Meta(description="File containing the cluster secret", extra={"shape": "FILE"})
     ] = ""
+    tls_cert: Annotated[
+        str,
+        Meta(description="PEM certificate chain that turns on TLS for clients and HTTP", extra={"shape": "FILE"}),
+    ] = ""
+    tls_key: Annotated[str, Meta(description="PEM private key of --tls-cert", extra={"shape": "FILE"})] = ""
+    tls_client_ca: Annotated[
+        str, Meta(description="PEM file with the CAs that sign client certificates", extra={"shape": "FILE"})
+    ] = ""
+    tls_client_auth: Annotated[
+        Literal["optional", "required"] | None,
+        Meta(
+            description="Whether a client must have a certificate",
+            extra={"default": "required, with --tls-client-ca"},
+        ),
+    ] = None
+    peer_tls_cert: Annotated[
+        str, Meta(description="PEM certificate chain for mutual TLS between nodes", extra={"shape": "FILE"})
+    ] = ""
+    peer_tls_key: Annotated[
+        str, Meta(description="PEM private key of --peer-tls-cert", extra={"shape": "FILE"})
+    ] = ""
+    peer_tls_ca: Annotated[
+        str, Meta(description="PEM file with the CAs that sign nodes and nothing else", extra={"shape": "FILE"})
+    ] = ""
+    peer_tls_mode: Annotated[
+        Literal["accept", "prefer", "require"] | None,
+        Meta(
+            description="Steps to adopt TLS between nodes: accept it, also connect with it, refuse plaintext",
+            extra={"default": "require, with --peer-tls-cert"},
+        ),
+    ] = None
     insecure: Annotated[
         bool,
         Meta(
-            description="Allow unauthenticated listeners on non-loopback addresses",
+            description="Allow listeners without TLS or authentication on non-loopback addresses",
             extra={"shape": ""},
         ),
     ] = False
@@ -267,7 +300,8 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
 
 def _choices(hint: Any) -> tuple[str, ...]:
     inner = get_args(hint)[0] if get_origin(hint) is Annotated else hint
-    return get_args(inner) if get_origin(inner) is Literal else ()
+    literals = (each for each in (inner, *get_args(inner)) if get_origin(each) is Literal)  # may be optional
+    return get_args(next(literals, None))
 
 
 def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:

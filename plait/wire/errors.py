@@ -49,6 +49,12 @@ class UnsupportedVersion(PlaitError):
     code = "unsupported_version"
 
 
+class TlsFailed(PlaitError):
+    """A certificate was rejected, or only one side uses TLS. The connection is closed."""
+
+    code = "tls_failed"
+
+
 class NameInvalid(PlaitError):
     """A name is reserved, has an invalid length, or contains invalid characters."""
 

@@ -37,7 +37,7 @@ from replication.peers.protocol import (
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Message
 from replication.runtime.actor import Host, MailboxFull, Promise, rejected
-from replication.runtime.environment import Buffer, Environment, Stream
+from replication.runtime.environment import Buffer, Environment, Stream, TlsRequired
 
 _logger = structlog.get_logger("plait.peers")
 
@@ -365,6 +365,11 @@ class Peers:
             await self.persist_incarnation(hello.identity)
             await self._welcome(stream, hello, version, reader, auth)
             return self._adopt(stream, hello, reader)
+        except TlsRequired as plaintext:
+            plaintext.report()
+            advice = "this peer port requires TLS; start the node with --peer-tls-cert, in mode prefer or require"
+            await send_refusal(stream, Refusal("tls", advice), auth)
+            return None
         except Refusal as refusal:
             self.counters.handshakes_refused += 1
             _logger.info("handshake refused", code=refusal.code, why=refusal.message)

@@ -106,6 +106,15 @@ class Stream(trio.abc.HalfCloseableStream):
         """
 
 
+class TlsRequired(trio.BrokenResourceError):
+    """Raised by the first read of a plaintext connection to a TLS port. The stream then works as plaintext."""
+
+    def __init__(self, report: Callable[[], None]) -> None:
+        super().__init__("this port requires TLS")
+        self.report = report
+        """Counts and logs the connection as refused."""
+
+
 class Network(Protocol):
     """Opens TCP listeners and connections."""
 

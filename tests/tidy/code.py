@@ -5,7 +5,9 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
-REAL_ENVIRONMENT = tuple(f"replication/runtime/{name}.py" for name in ("real", "portable", "poller", "sockets"))
+REAL_ENVIRONMENT = tuple(
+    f"replication/runtime/{name}.py" for name in ("real", "portable", "poller", "sockets", "tls")
+)
 """The only server modules that may use the operating system directly."""
 
 BANNED_IMPORTS = {

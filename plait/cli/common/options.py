@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -39,9 +39,11 @@ class Options:
     server: Annotated[
         str,
         Parameter(
-            env_var="PLAIT_SERVER", metavar="ADDRESS", help="Broker address: HOST:PORT or plait://HOST:PORT."
+            env_var="PLAIT_SERVER",
+            metavar="ADDRESS",
+            help="Broker address: HOST:PORT, or plaits://USER:PASSWORD@HOST:PORT for TLS (CA: PLAIT_TLS_CA).",
         ),
-    ] = "127.0.0.1:4150"
+    ] = field(default="127.0.0.1:4150", repr=False)
     namespace: Annotated[
         str, Parameter(env_var="PLAIT_NAMESPACE", metavar="NAME", help="Namespace of the queues and topics.")
     ] = ""

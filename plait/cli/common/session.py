@@ -11,6 +11,7 @@ import trio
 from plait import Client, PlaitError, connect
 from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
+from plait.client.address import redact
 from plait.config import exit_codes
 
 CLIENT_NAME = "plait command line"
@@ -37,7 +38,7 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
     try:
         trio.run(run_with_timeout)
     except trio.TooSlowError:
-        problem = "the command did not finish" if reached else f"no broker answered at {options.server}"
+        problem = "the command did not finish" if reached else f"no broker answered at {redact(options.server)}"
         return _report_error(
             options, exit_codes.TIMED_OUT, "timed_out", f"{problem} within {options.timeout:g} s (--timeout)"
         )

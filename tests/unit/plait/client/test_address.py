@@ -22,7 +22,9 @@ def test_url_is_parsed(address, parsed):
     assert parse_addresses(address) == parsed
 
 
-@pytest.mark.parametrize("address", ["plait://", "plait://a:1/b", "plait://a?b", "amqp://a", "plait://u:secret@a"])
+@pytest.mark.parametrize(
+    "address", ["plait://", "plait://a:1/b", "plait://a?b", "amqp://a", "plait://u:secret@a:x"]
+)
 def test_other_urls_are_refused_without_showing_a_password(address):
     with pytest.raises(plait.BadRequest, match="HOST:PORT") as raised:
         parse_addresses(address)

@@ -77,7 +77,8 @@ def test_public_client_listener_requires_opt_in() -> None:
         check_exposure([listener], False, resolve)
     assert str(found.value) == (
         "setting native: 0.0.0.0:4150 can be reached from other machines, and would be open to unauthenticated "
-        "clients; nothing was started: listen on loopback (127.0.0.1), or pass --insecure on a trusted network"
+        "clients; nothing was started: give --tls-cert, --tls-key and --admin-password-file, "
+        "listen on loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
     assert check_exposure([listener], True, resolve) == [
         "0.0.0.0:4150 is open to unauthenticated clients: anyone who can connect may do anything"

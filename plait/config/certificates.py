@@ -1,0 +1,185 @@
+"""Load the broker's TLS certificates from files. Errors never include a key."""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+
+from plait.config.settings import Settings, SettingsError
+from plait.wire.tls import explain, load_certificate
+
+_PEM = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+_DER_VERSION, _DER_UTC_TIME = 0xA0, 0x17
+
+
+@dataclass(frozen=True, slots=True)
+class Contexts:
+    accept: ssl.SSLContext
+    dial: ssl.SSLContext | None
+    expires_s: float
+    """The Unix time at which the certificate expires."""
+
+    @property
+    def expired(self) -> bool:
+        return self.expires_s < time.time()
+
+    @property
+    def expires(self) -> str:
+        return datetime.fromtimestamp(self.expires_s, UTC).isoformat()
+
+
+class Certificate:
+    """A certificate with its key and trusted CAs, as last loaded. Raises SettingsError."""
+
+    def __init__(self, name: str, files: list[str], load: Callable[[], Contexts]) -> None:
+        self.name = name
+        self.reload_failed = False
+        self._files = [file for file in files if file]
+        self._load = load
+        self._versions = self._file_versions()
+        self.contexts = load()
+
+    def accept_context(self) -> ssl.SSLContext:
+        return self.contexts.accept
+
+    def dial_context(self) -> ssl.SSLContext:
+        assert self.contexts.dial is not None, "only nodes dial"
+        return self.contexts.dial
+
+    def reload(self, force: bool) -> bool:
+        """Load the files if they changed, and return whether it did. A SettingsError keeps the old contexts."""
+        versions = self._file_versions()
+        if versions == self._versions and not force:
+            return False
+        self._versions, self.reload_failed = versions, True
+        contexts = self._load()
+        if contexts.expired and not self.contexts.expired:
+            raise SettingsError(f"the certificate in {self._files[0]} expired at {contexts.expires}")
+        self.contexts, self.reload_failed = contexts, False
+        return True
+
+    def _file_versions(self) -> list[tuple[int, int, int] | None]:
+        versions: list[tuple[int, int, int] | None] = []
+        for file in self._files:
+            try:
+                status = os.stat(file)  # follows symlinks, which Kubernetes swaps
+                versions.append((status.st_ino, status.st_ctime_ns, status.st_size))
+            except OSError:
+                versions.append(None)
+        return versions
+
+
+def client_certificate(settings: Settings) -> Certificate | None:
+    """Load the certificate of the client and HTTP ports, if there is one. Raises SettingsError."""
+    files = [settings.tls_cert, settings.tls_key, settings.tls_client_ca]
+    if not any(files) and settings.tls_client_auth is None:
+        return None
+    _require(settings, "tls_cert", "tls_key", *(["tls_client_ca"] if settings.tls_client_auth else []))
+    return Certificate("client", files, partial(_load_for_clients, settings))
+
+
+def peer_certificate(settings: Settings) -> Certificate | None:
+    """Load the certificate for connections between nodes, if there is one. Raises SettingsError."""
+    files = [settings.peer_tls_cert, settings.peer_tls_key, settings.peer_tls_ca]
+    if not any(files) and settings.peer_tls_mode is None:
+        return None
+    _require(settings, "peer_tls_cert", "peer_tls_key", "peer_tls_ca")
+    return Certificate("peer", files, partial(_load_for_peers, settings))
+
+
+def _require(settings: Settings, *names: str) -> None:
+    flags = ["--" + name.replace("_", "-") for name in names]
+    for name in names:
+        if not getattr(settings, name):
+            raise SettingsError(f"setting {name}: required by the other TLS settings; give {', '.join(flags)}")
+
+
+def _load_for_clients(settings: Settings) -> Contexts:
+    context = _context(ssl.PROTOCOL_TLS_SERVER, settings.tls_cert, settings.tls_key, settings.tls_client_ca)
+    if settings.tls_client_auth == "optional":
+        context.verify_mode = ssl.CERT_OPTIONAL
+    _check_separate_cas(settings)
+    return Contexts(context, None, _expiry_s(settings.tls_cert))
+
+
+def _load_for_peers(settings: Settings) -> Contexts:
+    files = settings.peer_tls_cert, settings.peer_tls_key, settings.peer_tls_ca
+    accept, dial = _context(ssl.PROTOCOL_TLS_SERVER, *files), _context(ssl.PROTOCOL_TLS_CLIENT, *files)
+    _check_separate_cas(settings)
+    return Contexts(accept, dial, _expiry_s(settings.peer_tls_cert))
+
+
+def _context(protocol: int, certificate: str, key: str, ca: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0  # a resumed session would skip the certificate check
+    try:
+        load_certificate(context, certificate, key)
+    except OSError as error:
+        raise SettingsError(
+            f"cannot load the certificate {certificate} with the key {key}: {explain(error)}"
+        ) from None
+    if ca:
+        _trust(context, ca)
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA without its root
+    return context
+
+
+def _trust(context: ssl.SSLContext, ca: str) -> ssl.SSLContext:
+    try:
+        context.load_verify_locations(ca)
+    except OSError as error:
+        raise SettingsError(f"cannot load the CA certificates in {ca}: {explain(error)}") from None
+    return context
+
+
+def _check_separate_cas(settings: Settings) -> None:
+    """Refuse a client CA that the nodes' CA is or has signed, because a client could then pass as a node."""
+    if not (settings.tls_client_ca and settings.peer_tls_ca):
+        return
+    of_clients, of_nodes = (
+        _trust(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), file).get_ca_certs()
+        for file in (settings.tls_client_ca, settings.peer_tls_ca)
+    )
+    names = [ca["subject"] for ca in of_nodes]
+    if any(ca["subject"] in names or ca["issuer"] in names for ca in of_clients):
+        raise SettingsError(
+            f"setting peer_tls_ca: {settings.peer_tls_ca} also covers a CA in {settings.tls_client_ca}, so a client "
+            "certificate could pass as a node; give the nodes a CA of their own, with a different name"
+        )
+
+
+def _expiry_s(file: str) -> float:
+    """Read notAfter of the file's first certificate (RFC 5280, 4.1). The `ssl` module has no public way to."""
+    try:
+        with open(file, encoding="ascii", errors="replace") as opened:
+            der = ssl.PEM_cert_to_DER_cert(_PEM.findall(opened.read())[0])
+        signed = _der_items(_der_items(der)[0][1])[0][1]
+        validity = [content for tag, content in _der_items(signed) if tag != _DER_VERSION][3]
+        tag, text = _der_items(validity)[1]
+        century = "" if tag != _DER_UTC_TIME else "20" if text < b"50" else "19"
+        return datetime.strptime(century + text.decode(), "%Y%m%d%H%M%S%z").timestamp()
+    except (OSError, ValueError, IndexError):
+        raise SettingsError(f"cannot read the expiry time of the certificate in {file}; use PEM format") from None
+
+
+def _der_items(der: bytes) -> list[tuple[int, bytes]]:
+    """Split DER into the tags and contents of its top-level items."""
+    items = []
+    while der:
+        start, size = 2, der[1]
+        if size & 0x80:
+            start += size & 0x7F
+            size = int.from_bytes(der[2:start])
+        items.append((der[0], der[start : start + size]))
+        der = der[start + size :]
+    return items

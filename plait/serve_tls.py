@@ -1,0 +1,83 @@
+"""TLS in the broker process: the network of each port, certificate reloading and metrics."""
+
+from __future__ import annotations
+
+import signal
+from dataclasses import replace
+from functools import partial
+
+import structlog
+import trio
+
+from node.monitoring import metrics
+from node.monitoring.prometheus import Page
+from plait.config.certificates import Certificate
+from plait.config.settings import SettingsError
+from replication.runtime.environment import Environment
+from replication.runtime.tls import TlsNetwork
+
+CHECK_INTERVAL_S = 2.0
+"""Interval between checks for changed certificate files."""
+
+_logger = structlog.get_logger("plait.tls")
+
+
+class BrokerTls:
+    def __init__(self, environment: Environment, client: Certificate | None, peer: Certificate | None) -> None:
+        self._environment = environment
+        self._client, self._peer = client, peer
+        self._certificates = [each for each in (client, peer) if each is not None]
+        self._networks: list[TlsNetwork] = []
+
+    def for_clients(self, port_name: str) -> Environment:
+        """Return the environment for a gateway, whose listeners use TLS if there is a certificate."""
+        accept = self._client.accept_context if self._client else None
+        return self._with(TlsNetwork(self._environment.network, port_name, accept))
+
+    def for_peers(self, mode: str) -> Environment:
+        """Return the environment for the node, which uses the network only to reach other nodes."""
+        peer = self._peer
+        accept = peer.accept_context if peer else None
+        dial = peer.dial_context if peer and mode != "accept" else None
+        network = self._environment.network
+        return self._with(TlsNetwork(network, "peer", accept, dial, allow_plaintext=mode != "require"))
+
+    def put_metrics(self, page: Page) -> None:
+        for certificate in self._certificates:
+            page.put(metrics.TLS_EXPIRY, certificate.contexts.expires_s, certificate.name)
+            page.put(metrics.TLS_RELOAD_FAILED, int(certificate.reload_failed), certificate.name)
+        for network in self._networks:
+            page.put(metrics.TLS_FAILURES, network.failures, network.port_name)
+
+    async def reload_forever(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Reload certificates on SIGHUP and when their files change. Returns at once if there are none."""
+        if not self._certificates:
+            task_status.started()
+            return
+        for certificate in self._certificates:
+            _log_loaded(certificate)
+        with trio.open_signal_receiver(signal.SIGHUP) as signals:
+            task_status.started()
+            while True:
+                with trio.move_on_after(CHECK_INTERVAL_S) as interval:
+                    await anext(signals)
+                for certificate in self._certificates:
+                    await self._reload(certificate, force=not interval.cancelled_caught)
+
+    async def _reload(self, certificate: Certificate, force: bool) -> None:
+        try:
+            if await self._environment.tasks.offload("certificates", partial(certificate.reload, force)):
+                _log_loaded(certificate)
+        except SettingsError as error:
+            _logger.error("certificate not reloaded", certificate=certificate.name, why=str(error))
+
+    def _with(self, network: TlsNetwork) -> Environment:
+        self._networks.append(network)
+        return replace(self._environment, network=network)
+
+
+def _log_loaded(certificate: Certificate) -> None:
+    if certificate.contexts.expired:
+        _logger.error("certificate expired", certificate=certificate.name, expires=certificate.contexts.expires)
+    else:
+        _logger.info("certificate loaded", certificate=certificate.name, expires=certificate.contexts.expires)
