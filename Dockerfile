@@ -3,8 +3,8 @@
 #   docker build -t plait .
 #   docker run -p 127.0.0.1:4150:4150 -v plait:/data plait --insecure
 #
-# The broker listens on all container addresses without client authentication, which requires --insecure.
-# Publish its port only on trusted interfaces. See docker-compose.yml for a three-node cluster.
+# The broker listens on all container addresses, which requires TLS and users (docs/operations/security.md) or
+# --insecure on a trusted network. See docker-compose.yml for a three-node cluster.
 # PYTHON_IMAGE can be any image with Python 3.11 or newer and pip. Unless it is based on Debian or has a C compiler,
 # also pass --build-arg COMPILE=0.
 

@@ -124,7 +124,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
     peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
     tls = client is not None
     listeners = [
-        # With TLS, `_check_authentication` decides, because only the cluster knows whether it has users.
+        # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
         native_listener(addresses.native, tls, tls or bool(getattr(settings, "admin_password_file", ""))),
         peer_listener(addresses.peer, bool(secret) or peers_verified),
     ]
@@ -134,7 +134,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
     return StartupPlan(addresses, secret, warnings, descriptor_budget(), client, peer)
 
 
-def _check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
+def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
     """Finish the exposure check of a client port with TLS, before it opens. Raises SettingsError."""
     import structlog
 
@@ -279,7 +279,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 refusals_max=plan.descriptors.transient,
                 heartbeat_timeout_s=settings.heartbeat_timeout_s,
             )
-            _check_authentication(settings, plan, False)
+            check_authentication(settings, plan, False)
             gateway = NativeGateway(tls.for_clients("native"), node.broker, *plan.addresses.native, limits)
             native = join_address(*await gateway.start())
             nursery.start_soon(gateway.run, name="native gateway")

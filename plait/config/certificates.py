@@ -153,8 +153,8 @@ def _check_separate_cas(settings: Settings) -> None:
     names = [ca["subject"] for ca in of_nodes]
     if any(ca["subject"] in names or ca["issuer"] in names for ca in of_clients):
         raise SettingsError(
-            f"setting peer_tls_ca: {settings.peer_tls_ca} also covers a CA in {settings.tls_client_ca}, so a client "
-            "certificate could pass as a node; give the nodes a CA of their own, with a different name"
+            f"setting peer_tls_ca: {settings.peer_tls_ca} also covers a CA in {settings.tls_client_ca}, so a "
+            "client certificate could pass as a node; give the nodes a CA of their own, with a different name"
         )
 
 

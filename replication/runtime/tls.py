@@ -45,7 +45,7 @@ class TlsNetwork:
         *,
         allow_plaintext: bool = False,
     ) -> None:
-        """Without `accept`, listeners are plaintext and log attempts at TLS. Without `dial`, so are connections."""
+        """Listeners are plaintext without `accept`, and outgoing connections without `dial`."""
         self.accept_context = accept
         self.requires_tls = accept is not None and not allow_plaintext
         self.port_name = port_name
@@ -181,7 +181,6 @@ class TlsStream(Stream):
                 self._failure = "the handshake did not finish in time"
                 if trio.current_time() - began_s >= STALLED_S:
                     self._report(self._failure)
-            self._started = self._network.accept_context is not None
             raise
 
     async def _handshake(self) -> None:

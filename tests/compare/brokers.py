@@ -6,13 +6,14 @@ import os
 import secrets
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.chaos.boxes import free_ports
 from tests.compare import install
 from tests.compare.processes import Processes
 from tests.differential.servers import rabbitmq_environment
+from tests.integration.secured import Authority, peer_flags, tls_flags
 
 KAFKA_CLUSTER_ID = "cGxhaXQtY29tcGFyZS0wMQ"
 
@@ -25,9 +26,13 @@ class Cluster:
     """The first node's port for each protocol."""
     has_replicas: Callable[[int], bool] = lambda queues: True
     """Whether every node holds this many queues. Only needed if the protocol cannot check it."""
+    connect: dict[str, str] = field(default_factory=dict)
+    """Extra arguments of the protocol's load client."""
 
 
-def plait(processes: Processes, nodes: int, python: Path) -> Cluster:
+def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) -> Cluster:
+    """`secure` turns on authentication, and TLS for clients and between nodes."""
+    secure_flags, connect = _secure(processes.folder) if secure else ([], {})
     ports = free_ports(3 * nodes)
     native, peer, http = ([f"127.0.0.1:{port}" for port in ports[n::3]] for n in range(3))
     ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
@@ -35,9 +40,18 @@ def plait(processes: Processes, nodes: int, python: Path) -> Cluster:
         flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
         if nodes > 1:
             flags += ["--initial", ",".join(peer)]
-        processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags)
+        processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)
     processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
-    return Cluster(processes, nodes, {"native": ports[0]})
+    return Cluster(processes, nodes, {"native": ports[0]}, connect=connect)
+
+
+def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
+    """Create certificates and a password. Return the broker's flags and the client's arguments."""
+    clients, nodes, password = Authority(folder, "ca"), Authority(folder, "peer-ca"), secrets.token_hex()
+    (folder / "password").write_text(password)
+    flags = [*tls_flags(clients.issue("server")), *peer_flags(nodes, nodes.issue("peer"))]
+    connect = {"prefix": f"plaits://admin:{password}@", "tls_ca": clients.file}
+    return [*flags, "--admin-password-file", folder / "password"], connect
 
 
 def rabbitmq(processes: Processes, nodes: int) -> Cluster:

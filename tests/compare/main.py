@@ -34,6 +34,7 @@ def parse_options() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--peers", nargs="+", choices=PEERS, default=list(PEERS), help="default: all")
+    add("--secure", action="store_true", help="compare Plait with TLS and authentication to plain Plait instead")
     add("--nodes", nargs="+", type=int, choices=(1, 3), default=[1, 3], help="default: both")
     add("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all")
     add("--rounds", type=int, default=3, metavar="N", help="measured rounds per broker (default: 3)")
@@ -49,7 +50,7 @@ def parse_options() -> argparse.Namespace:
     if options.data and not options.data.is_dir():
         parser.error(f"--data must be an existing directory, got {options.data.absolute()}")
     options.peers = [name for name in options.peers if set(PEERS[name].workloads) & set(options.workloads)]
-    if not options.peers:
+    if not options.peers and not options.secure:
         parser.error(f"the chosen peers run none of these workloads: {', '.join(options.workloads)}")
     return options
 
@@ -90,6 +91,23 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
     return rows, table.startup_row(peer.title, nodes, our_startup, their_startup)
 
 
+def compare_secure(python: Path, nodes: int, options: argparse.Namespace) -> list[str]:
+    """Return the workload rows of Plait with TLS and authentication against plain Plait."""
+    print(f"starting secured and plain Plait on {nodes} node(s)", file=sys.stderr)
+    start, rows = partial(brokers.plait, python=python), []
+    with (
+        tempfile.TemporaryDirectory(prefix="data-", dir=(options.data or install.cache()).resolve()) as folder,
+        started(partial(start, secure=True), nodes, Path(folder, "secure")) as (secure, _),
+        started(start, nodes, Path(folder, "plain")) as (plain, _),
+    ):
+        sides = [(secure, "native"), (plain, "native")]
+        for workload in (WORKLOADS[name] for name in options.workloads):
+            results = measure(python, sides, workload, options.rounds, options.round_s)
+            rows.append(table.workload_row(workload.title, nodes, *results))
+            print(rows[-1], file=sys.stderr)
+    return rows
+
+
 def describe_setup(python: Path, wheel: Path, options: argparse.Namespace) -> str:
     commit = "" if options.wheel else f" at commit `{install.run('git', 'describe', '--always', '--dirty')}`"
     clients = ", ".join(install.CLIENTS).replace("==", " ")
@@ -105,6 +123,10 @@ def main() -> None:
     wheel = options.wheel.resolve() if options.wheel else install.wheel(base_python)
     python = install.venv(base_python, wheel)
     sections = [describe_setup(python, wheel, options)]
+    if options.secure:
+        rows = [row for nodes in options.nodes for row in compare_secure(python, nodes, options)]
+        print(*sections, "\n".join([table.workload_header("plain", "TLS and authentication"), *rows]), sep="\n\n")
+        return
     startups = [table.startup_header()]
     for peer in (PEERS[name] for name in options.peers):
         lines = [table.workload_header(peer.title)]

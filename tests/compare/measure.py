@@ -67,7 +67,7 @@ class Load:
 def running_load(python: Path, cluster: Cluster, protocol: str, workload: Workload) -> Iterator[Load]:
     name = f"{workload.kind}-{uuid.uuid4().hex[:8]}"
     job = {"protocol": protocol, "port": cluster.ports[protocol], "nodes": cluster.nodes, "name": name}
-    argument = json.dumps(job | {"kind": workload.kind, "options": workload.options})
+    argument = json.dumps(job | {"kind": workload.kind, "options": workload.options, "connect": cluster.connect})
     with Processes(cluster.processes.folder / f"{protocol}-{name}") as processes:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         process = processes.spawn(python, "-m", "load", argument, cwd=Path(__file__).parent, **pipes)

@@ -14,9 +14,9 @@ class Startup:
     """Per node."""
 
 
-def workload_header(peer: str) -> str:
+def workload_header(peer: str, ours: str = "Plait") -> str:
     figures = ("Messages/s", "Rate ratio", "p50, ms", "p99, ms", "CPU per message, µs", "CPU ratio", "MB per node")
-    return _header(f"Plait / {peer}", "Nodes", *figures)
+    return _header(f"{ours} / {peer}", "Nodes", *figures)
 
 
 def workload_row(title: str, nodes: int, plait: Result, peer: Result) -> str:

@@ -12,8 +12,9 @@ SENDS_PER_CLOCK_READ = 1000
 
 
 class Client:
-    def __init__(self, stack, port, nodes):
-        self._stack, self._port, self._nodes = stack, port, nodes
+    def __init__(self, stack, port, nodes, prefix="", **options):
+        self._stack, self._nodes = stack, nodes
+        self._address, self._options = f"{prefix}127.0.0.1:{port}", options
         self._created = {}
         self._consumers = []
 
@@ -63,5 +64,5 @@ class Client:
         return queue
 
     async def _connect(self):
-        connection = plait.connect(f"127.0.0.1:{self._port}", connect_timeout_s=CONNECT_TIMEOUT_S)
+        connection = plait.connect(self._address, connect_timeout_s=CONNECT_TIMEOUT_S, **self._options)
         return await self._stack.enter_async_context(connection)
