@@ -71,7 +71,8 @@ def test_small_and_large_messages_arrive_intact(broker, ca, backend):
                     received.append(message.value)
                     await message.ack()
                     if len(received) == len(values):
-                        return received
+                        break
+            return received
 
     assert anyio.run(main, backend=backend) == values
 
@@ -169,6 +170,7 @@ def test_stalled_handshakes_count_against_the_limit_and_time_out(tmp_path, ca):
         broker.wait_for_log("did not finish in time")
 
 
+@pytest.mark.verify
 def test_only_a_node_certificate_can_join(tmp_path, ca):
     nodes, peer = Authority(tmp_path, "nodes"), f"127.0.0.1:{free_port()}"
     as_node = peer_flags(nodes, nodes.issue("node"))
@@ -179,9 +181,11 @@ def test_only_a_node_certificate_can_join(tmp_path, ca):
             refused.wait_for_log("does not trust the CA")
         with running(tmp_path / "plain", *join):
             first.wait_for_log("sent plaintext")
-        with running(tmp_path / "node", *join, *as_node) as second:
-            with plait.blocking.connect(second.address()) as client:
-                assert len(client.cluster_status()["nodes"]) == 2
+        with (
+            running(tmp_path / "node", *join, *as_node) as second,
+            plait.blocking.connect(second.address()) as client,
+        ):
+            assert len(client.cluster_status()["nodes"]) == 2
 
 
 @pytest.mark.verify

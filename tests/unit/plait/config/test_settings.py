@@ -177,6 +177,8 @@ def test_defaults_are_those_of_the_server() -> None:
     assert shared.min_free_bytes == StorageSettings().low_space_bytes  # until a node has the catalogue
     told = {field.key: field.otherwise for field in fields() if field.default is None}
     assert told == {
+        "tls_client_auth": "required, with --tls-client-ca",
+        "peer_tls_mode": "require, with --peer-tls-cert",
         "dead_after_s": f"the cluster's dead_after_s ({shared.dead_after_s})",
         "storage.min_free_bytes": f"the cluster's min_free_bytes ({format_size(shared.min_free_bytes)})",
     }
