@@ -17,7 +17,7 @@ import trio
 
 from replication.runtime.turn import Stage, Turn
 
-HOLD_S = 0.004
+HOLD_S = 0.005
 """Time after which a busy poller lets trio run its timers and other sockets."""
 LINGER_S = 0.001
 """How long the poller waits for more input before it returns to trio."""
@@ -28,6 +28,19 @@ SLOW_PENALTY = 20
 
 Work = Callable[[], None]
 Done = Callable[[Exception | None], None]
+
+
+class _Runnable(trio.abc.Instrument):
+    """Tracks the tasks that are ready to run. `trio.lowlevel.current_statistics` is too slow for every turn."""
+
+    def __init__(self) -> None:
+        self.tasks: set[trio.lowlevel.Task] = set()
+
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
+        self.tasks.add(task)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.tasks.discard(task)
 
 
 class Poller:
@@ -43,6 +56,9 @@ class Poller:
         """The number of tasks that wait in trio for a thread or a writable socket. Lingering would delay them."""
         self._nursery = nursery
         self._dedicated = dedicated
+        self._runnable = _Runnable()
+        if dedicated:
+            trio.lowlevel.add_instrument(self._runnable)
         self._selector = selectors.DefaultSelector()
         self._watched = 0  # sockets and threads
         self._running = False
@@ -149,4 +165,4 @@ class Poller:
             ready = self._selector.select(LINGER_S)
 
     def _trio_is_busy(self) -> bool:
-        return self.trio_waits > 0 or trio.lowlevel.current_statistics().tasks_runnable > 0
+        return self.trio_waits > 0 or bool(self._runnable.tasks)
