@@ -10,7 +10,6 @@ a copy of the tree as DIRECTORY to get a compiled tree. Needs mypy, setuptools, 
 from __future__ import annotations
 
 import argparse
-import os
 import sysconfig
 from pathlib import Path
 
@@ -18,26 +17,8 @@ from mypyc.build import mypycify
 from setuptools import Distribution
 
 HERE = Path(__file__).parent
-
-LIBRARIES = {
-    "node._routing": ("node/routing/", "node/groups/", "node/partition/", "node/dispatch/"),
-    "replication._all": ("replication/",),
-    "node._state": ("node/", "cluster/"),
-    "gateways._all": ("gateways/",),
-    "plait.wire._all": ("plait/wire/",),
-}
-"""Shared libraries and the paths that they contain; the first match counts.
-
-The SDK loads only the last. The server has several so that they compile in parallel.
-"""
-
-
-def modules_by_library() -> list[tuple[list[str], str | None]]:
-    modules: dict[str, list[str]] = {name: [] for name in LIBRARIES}
-    for path in (HERE / "modules.txt").read_text().splitlines():
-        if path and not path.startswith("#"):
-            modules[next(name for name, prefixes in LIBRARIES.items() if path.startswith(prefixes))].append(path)
-    return [(paths, name) for name, paths in modules.items() if paths]
+LIBRARY = "plait.wire._all"
+"""The shared library that holds the code of all compiled modules."""
 
 
 def main() -> None:
@@ -50,14 +31,10 @@ def main() -> None:
     arguments = parser.parse_args()
 
     work = arguments.work / sysconfig.get_config_var("SOABI")
-    libraries = modules_by_library()
+    paths = [line for line in (HERE / "modules.txt").read_text().splitlines() if line and not line.startswith("#")]
     extensions = mypycify(
-        [
-            f"--config-file={HERE / 'mypy.ini'}",
-            f"--cache-dir={work / 'cache'}",
-            *(path for paths, _ in libraries for path in paths),
-        ],
-        separate=libraries,
+        [f"--config-file={HERE / 'mypy.ini'}", f"--cache-dir={work / 'cache'}", *paths],
+        separate=[(paths, LIBRARY)],
         target_dir=str(work / "c"),
         opt_level=arguments.optimization,
         debug_level="0",
@@ -67,11 +44,9 @@ def main() -> None:
     for extension in extensions:
         extension.extra_compile_args = [*extension.extra_compile_args, "-w"]  # a new warning must not stop a build
         extension.extra_link_args = ["-s"]
-    extensions.sort(key=lambda extension: -sum(map(os.path.getsize, extension.sources)))  # the slowest first
     distribution = Distribution({"ext_modules": extensions})
     command = distribution.get_command_obj("build_ext")
     command.build_lib, command.build_temp = arguments.directory, str(work / "objects")
-    command.parallel = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
     distribution.run_command("build_ext")
 
 

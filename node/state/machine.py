@@ -51,13 +51,6 @@ SNAPSHOT_VERSION = 4
 Version 4 is written only if a named part is non-empty, so that older nodes can read other snapshots.
 """
 
-_ATTRIBUTES = (
-    *("is_queue", "start_offset", "next_offset", "log_time_ms", "barrier_version", "producers", "forward_dedup"),
-    *("time_index", "outbox", "dedup", "redrive", "usage", "discards", "compaction", "shared"),
-    *("topic_subscriptions", "subscriptions_changed", "transactions"),
-)
-"""Every attribute of PartitionState. A compiled class has no `vars()`."""
-
 
 class PartitionState:
     """The state that results from applying one partition's log entries."""
@@ -234,8 +227,7 @@ class PartitionState:
     def adopt(self, other: PartitionState) -> list[Garbage]:
         """Take over the state of `other`, which must not be used again. Return the old containers to free."""
         garbage = [each for shared in self.shared.values() for each in shared.window.take_garbage()]
-        for name in _ATTRIBUTES:
-            setattr(self, name, getattr(other, name))
+        vars(self).update(vars(other))
         return garbage
 
     @classmethod

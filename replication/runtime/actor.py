@@ -14,7 +14,6 @@ from typing import Any, Generic, TypeVar
 
 import structlog
 import trio
-from mypy_extensions import mypyc_attr
 
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import TIMER_S_MAX, Clock, Tasks
@@ -155,7 +154,6 @@ def rejected(error: Exception) -> Promise[Any]:
     return promise
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class Actor:
     """Base class for objects that handle mailbox messages in batches on the host task."""
 

@@ -138,7 +138,6 @@ async def test_delayed_records_become_available_without_consumers(tmp_path: Path
                 await trio.lowlevel.checkpoint()
 
 
-@pytest.mark.interpreted
 async def test_failed_actor_turn_resolves_all_pending_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -281,7 +280,6 @@ async def test_clock_skew_does_not_displace_the_single_active_consumer(
         assert newcomer.values == []
 
 
-@pytest.mark.interpreted
 async def test_release_of_previous_incarnation_leases_is_retried_after_overload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

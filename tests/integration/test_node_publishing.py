@@ -172,7 +172,6 @@ async def test_large_dead_letters_move_in_batches_that_stay_small(tmp_path: Path
         assert [value[:1] for value in dead.values] == [b"0", b"1", b"2", b"3", b"4"]
 
 
-@pytest.mark.interpreted
 async def test_dead_letters_arrive_once_after_a_crash_before_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,7 +197,6 @@ async def test_dead_letters_arrive_once_after_a_crash_before_confirmation(
         assert detail.end == 4
 
 
-@pytest.mark.interpreted
 async def test_dead_letters_arrive_once_when_the_target_is_resized(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
