@@ -18,6 +18,7 @@ import trio
 from cluster.admission.limits import NodePressure
 from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
+from cluster.model.account_commands import AccountCommand, EnableAuthentication
 from cluster.model.commands import (
     Bootstrap,
     ChangeTopic,
@@ -113,6 +114,8 @@ class NodeSettings:
     rack: str = ""
     secret: bytes = field(default=b"", repr=False)
     """Shared secret for peer authentication. An empty secret disables authentication."""
+    authentication: EnableAuthentication | None = None
+    """The command that turns client authentication on. With it, this node serves no anonymous client."""
     raft: RaftSettings = field(default_factory=RaftSettings)
     peers: PeerSettings = field(default_factory=PeerSettings)
     spread_leaders: bool = True
@@ -198,6 +201,8 @@ class Node:
         await self._open_catalogue()
         health.stage = OPENING
         await self._open_replicas()
+        if settings.authentication is not None:
+            await self.broker.auth.enable(settings.authentication)
         self.watch = ResourceMonitor(
             environment,
             self.store,
@@ -542,6 +547,8 @@ class Node:
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):
             self.replicas.apply_settings(result.value.topic_id)
         self.replicas.on_catalogue_change(result)
+        if result is None or isinstance(result.command, AccountCommand):
+            self.broker.auth.on_users_changed()
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
             self._attachments.reconcile()
             self.replicas.coordinators.on_partitions_added()

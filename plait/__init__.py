@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from plait.client.subscription import Subscription as Subscription
     from plait.client.transaction import Transaction as Transaction
     from plait.wire.errors import AlreadyExists as AlreadyExists
+    from plait.wire.errors import AuthenticationFailed as AuthenticationFailed
     from plait.wire.errors import BadRequest as BadRequest
     from plait.wire.errors import BatchInvalid as BatchInvalid
     from plait.wire.errors import Closed as Closed
@@ -95,6 +96,7 @@ _EXPORTS = {
     "plait.client.transaction": ("Transaction",),
     "plait.wire.errors": (
         "AlreadyExists",
+        "AuthenticationFailed",
         "BadRequest",
         "BatchInvalid",
         "Closed",

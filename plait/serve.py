@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from plait.config import exit_codes
+from plait.config.admin_password import admin_password_hash
 from plait.config.certificates import Certificate, client_certificate, peer_certificate
 from plait.config.descriptors import (
     DescriptorBudget,
@@ -98,6 +99,7 @@ class StartupPlan:
     descriptors: DescriptorBudget
     client_certificate: Certificate | None
     peer_certificate: Certificate | None
+    admin_hash: str = field(default="", repr=False)
 
 
 def serve(settings: Settings) -> int:
@@ -125,13 +127,15 @@ def plan_startup(settings: Settings) -> StartupPlan:
     tls = client is not None
     listeners = [
         # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
-        native_listener(addresses.native, tls, tls or bool(getattr(settings, "admin_password_file", ""))),
+        native_listener(addresses.native, tls, tls or bool(settings.admin_password_file)),
         peer_listener(addresses.peer, bool(secret) or peers_verified),
     ]
     if addresses.http is not None:
         listeners.append(http_listener(addresses.http, tls))
     warnings = check_exposure(listeners, settings.insecure, resolve_host)
-    return StartupPlan(addresses, secret, warnings, descriptor_budget(), client, peer)
+    return StartupPlan(
+        addresses, secret, warnings, descriptor_budget(), client, peer, admin_password_hash(settings)
+    )
 
 
 def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
@@ -254,6 +258,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from gateways.native.server import NativeGateway
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import STOPPING, Health
+    from node.monitoring.metrics import put_login_failures
     from plait.config import logging
     from plait.serve_tls import BrokerTls
     from replication.runtime.real import real_environment
@@ -285,6 +290,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             nursery.start_soon(gateway.run, name="native gateway")
             metrics.node = node
             metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
+            metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
             _enable_gc()
             _announce(settings, node, native, http)
             await _run_until_signal(signals, node.removed.wait)
@@ -368,6 +374,7 @@ async def _force_exit_on_sigint(signals: AsyncIterator[int]) -> None:
 
 def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     """Build the node's settings. Overrides that are not set fall back to the cluster-wide settings."""
+    from cluster.model.account_commands import EnableAuthentication
     from node.metadata.controller import ControllerSettings
     from node.monitoring.resource_monitor import space_thresholds
     from node.node import NodeSettings
@@ -382,6 +389,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         low, critical = space_thresholds(settings.storage.min_free_bytes)
         storage = replace(storage, low_space_bytes=low, critical_space_bytes=critical)
     dead_after_s = settings.dead_after_s
+    authentication = EnableAuthentication(plan.admin_hash, os.urandom(32), settings.reset_admin_password, 0)
     return NodeSettings(
         limits=BatchLimits(record_bytes, max(MAX_BATCH_BYTES, record_bytes + BATCH_MARGIN_BYTES)),
         storage=storage,
@@ -396,6 +404,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         native=_with_fixed_port(addresses.native_advertised),
         rack=settings.rack,
         secret=plan.secret,
+        authentication=authentication if plan.admin_hash else None,
         peers=PeerSettings(handshakes_max=plan.descriptors.transient),
         controller=ControllerSettings(dead_after_s * 1_000 if dead_after_s is not None else None),
     )

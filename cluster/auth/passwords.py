@@ -1,74 +1,64 @@
-"""Password hashing for SCRAM-SHA-256 and SASL PLAIN.
-
-Hashes use PostgreSQL's pg_authid format, `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey` (RFC 5802, section
-3). A plaintext password is verified by hashing it again. The caller supplies the salt, so that state machines stay
-deterministic. Never log or display a password or hash.
-"""
+"""Parsing and validation of stored password hashes, which plait/wire/passwords.py creates."""
 
 from __future__ import annotations
 
 import binascii
 import hmac
 import re
-from base64 import b64decode, b64encode
-from hashlib import pbkdf2_hmac, sha256
+from base64 import b64decode
+from contextlib import suppress
+from dataclasses import dataclass
 
 from plait.wire.errors import BadRequest
+from plait.wire.passwords import ITERATIONS, ITERATIONS_MAX, SALT_BYTES
 
-ITERATIONS_DEFAULT = 16_384
-"""PBKDF2 rounds for a new password. SCRAM clients also run them. RFC 7677 asks for at least 4,096."""
-ITERATIONS_MAX = 1_000_000
-"""Maximum PBKDF2 rounds of a stored hash, which bounds the cost of each verification."""
-SALT_BYTES = 16
-PASSWORD_BYTES_MAX = 1_024
-"""Maximum password length in UTF-8."""
 HASH_CHARACTERS_MAX = 256
-MECHANISM = "SCRAM-SHA-256"
+KEY_BYTES = 32
 
 _BASE64 = "([A-Za-z0-9+/=]+)"
 _HASH_FORMAT = re.compile(rf"SCRAM-SHA-256\$([1-9][0-9]{{3,6}}):{_BASE64}\${_BASE64}:{_BASE64}", re.ASCII)
 
 
-def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS_DEFAULT) -> str:
-    """Hash a password, which takes milliseconds. Raises BadRequest if the password is invalid."""
-    try:
-        plain = password.encode()
-    except UnicodeEncodeError:
-        plain = b""
-    if not 0 < len(plain) <= PASSWORD_BYTES_MAX:
-        raise BadRequest(f"a password must be 1 to {PASSWORD_BYTES_MAX:,} bytes in UTF-8; nothing was done")
-    salted = pbkdf2_hmac("sha256", plain, salt, iterations)
-    stored = sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-    server = hmac.digest(salted, b"Server Key", "sha256")
-    return f"{MECHANISM}${iterations}:{_base64(salt)}${_base64(stored)}:{_base64(server)}"
+@dataclass(frozen=True, slots=True, repr=False)
+class Verifier:
+    """What a SCRAM server knows about a password."""
+
+    salt: bytes
+    stored_key: bytes
+    server_key: bytes
+    iterations: int
+
+
+def parse_hash(password_hash: str) -> Verifier:
+    """Raises BadRequest without revealing the hash."""
+    parsed = _HASH_FORMAT.fullmatch(password_hash) if len(password_hash) <= HASH_CHARACTERS_MAX else None
+    if parsed is not None and int(parsed[1]) <= ITERATIONS_MAX:
+        with suppress(binascii.Error):
+            salt, stored_key, server_key = (b64decode(each, validate=True) for each in parsed.groups()[1:])
+            if salt and stored_key and server_key:
+                return Verifier(salt, stored_key, server_key, int(parsed[1]))
+    raise BadRequest("the password hash is not in SCRAM-SHA-256 format; nothing was done")
 
 
 def check_hash(password_hash: str) -> str:
-    """Validate and return a password hash. Raises BadRequest without revealing the hash."""
-    parsed = _HASH_FORMAT.fullmatch(password_hash) if len(password_hash) <= HASH_CHARACTERS_MAX else None
-    if parsed is None or int(parsed[1]) > ITERATIONS_MAX or not all(map(_is_base64, parsed.groups()[1:])):
-        raise BadRequest("the password hash is not in SCRAM-SHA-256 format; nothing was done")
+    """Validate and return a password hash. Raises BadRequest."""
+    parse_hash(password_hash)
     return password_hash
 
 
-def verify_password(password: str, password_hash: str) -> bool:
-    """Verify a password with a constant-time comparison. Takes milliseconds. An empty hash never matches."""
-    parsed = _HASH_FORMAT.fullmatch(password_hash)
-    if parsed is None:
-        return False
-    try:
-        computed = hash_password(password, b64decode(parsed[2]), int(parsed[1]))
-    except BadRequest:
-        return False
-    return hmac.compare_digest(computed.encode(), password_hash.encode())
+def check_new_hash(password_hash: str) -> str:
+    """Require the parameters that decoys have, so that no challenge reveals a real user. Raises BadRequest."""
+    parsed = parse_hash(password_hash)
+    sizes = len(parsed.salt), len(parsed.stored_key), len(parsed.server_key)
+    if parsed.iterations != ITERATIONS or sizes != (SALT_BYTES, KEY_BYTES, KEY_BYTES):
+        raise BadRequest(
+            f"a password hash must have {ITERATIONS} iterations, a salt of {SALT_BYTES} bytes and keys of "
+            f"{KEY_BYTES} bytes; nothing was done"
+        )
+    return password_hash
 
 
-def _base64(data: bytes) -> str:
-    return b64encode(data).decode()
-
-
-def _is_base64(text: str) -> bool:
-    try:
-        return len(b64decode(text, validate=True)) > 0
-    except binascii.Error:
-        return False
+def decoy(key: bytes, user: str) -> Verifier:
+    """Return a verifier for an unknown user. Like a real one, its salt is the same on every node and attempt."""
+    salt = hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES]
+    return Verifier(salt, bytes(KEY_BYTES), bytes(KEY_BYTES), ITERATIONS)

@@ -11,10 +11,12 @@ from dataclasses import dataclass
 
 import cbor2
 
+from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
+from cluster.model.account_commands import AccountCommand
 from cluster.model.commands import (
     ActivateFeatures,
     AddNode,
@@ -49,7 +51,7 @@ from replication.runtime.environment import Buffer
 SNAPSHOT_FORMAT = 3
 """Snapshot format that adds the feature level, cluster settings, virtual hosts, exchanges and users."""
 SECTIONS_SNAPSHOT_FORMAT = 4
-"""Snapshot format that adds shared subscriptions. Written only while at least one exists."""
+"""Snapshot format that adds named sections for shared subscriptions and authentication, if either is in use."""
 FIRST_SNAPSHOT_FORMAT = 2
 """Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
@@ -108,6 +110,7 @@ class Catalogue:
         self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
+        self.accounts = Accounts(self.definitions.users)
         self.subscriptions = Subscriptions(self._topics)
         self.features_used = FIRST_FEATURE
         """The feature level in use. A node must support it to join."""
@@ -416,11 +419,13 @@ class Catalogue:
             self.features_used = max(self.features_used, needed)
         return self._topics.by_id(topic_id)
 
-    def _define(self, command: Definition | ChangeClusterSettings) -> None:
+    def _define(self, command: Definition | AccountCommand | ChangeClusterSettings) -> None:
         needed = feature_of(command)
         check_features(needed, self.features_supported)
         if isinstance(command, ChangeClusterSettings):
             changed = self.shared_settings.change(command.values, command.reset)
+        elif isinstance(command, AccountCommand):
+            changed = self.accounts.apply(command)
         else:
             changed = self.definitions.apply(command)
         if changed:
@@ -498,9 +503,14 @@ class Catalogue:
         if self.features_used > FIRST_FEATURE:
             parts[0] = SNAPSHOT_FORMAT
             parts += [self.features_used, self.shared_settings.to_snapshot(), self.definitions.to_snapshot()]
+        sections: dict[str, object] = {}
         if self.subscriptions:
+            sections["subscriptions"] = self.subscriptions.to_snapshot()
+        if self.accounts.enabled:
+            sections["authentication"] = self.accounts.decoy_key
+        if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
-            parts.append({"subscriptions": self.subscriptions.to_snapshot()})
+            parts.append(sections)
         return cbor2.dumps(parts, canonical=True)
 
     def restore(self, state: bytes) -> None:
@@ -520,6 +530,7 @@ class Catalogue:
         self.features_used, settings, definitions, *sections = later or (FIRST_FEATURE, {}, EMPTY_DEFINITIONS)
         self.shared_settings.restore(settings)
         self.definitions.restore(*definitions)
+        self.accounts.decoy_key = sections[0].get("authentication", b"") if sections else b""
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
 
 

@@ -12,6 +12,7 @@ from typing import Any, get_origin, get_type_hints
 
 import cbor2
 
+from cluster.model.account_commands import ACCOUNT_NUMBERS, AccountCommand
 from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, Definition
 from cluster.model.features import (
     ACCOUNTING_FEATURE,
@@ -217,6 +218,7 @@ Command = (
     | ChangeTopic
     | SubscriptionCommand
     | ActivateFeatures
+    | AccountCommand
 )
 
 _NUMBERS: dict[type[Command], int] = {
@@ -235,6 +237,7 @@ _NUMBERS: dict[type[Command], int] = {
     ChangeTopic: 30,
     ActivateFeatures: 75,
     **NUMBERS,
+    **ACCOUNT_NUMBERS,
     **SUBSCRIPTION_NUMBERS,
 }
 _REQUIRED_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
@@ -267,6 +270,8 @@ def _feature_of_kind(command: Command) -> int:
         return feature_of_settings(command.kind, command.settings)
     if isinstance(command, ChangeSubscription):
         return ACCOUNTING_FEATURE
+    if type(command) in ACCOUNT_NUMBERS:
+        return AUTHENTICATION_FEATURE
     if isinstance(command, ChangeTopic | ActivateFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
         return EXTENDED_OPERATIONS_FEATURE
     return DEFINITIONS_FEATURE if type(command) in NUMBERS else FIRST_FEATURE

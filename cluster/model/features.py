@@ -30,6 +30,8 @@ EXTENDED_OPERATIONS_FEATURE = 5
 """The first level with queue administration, shared subscriptions, transactions and compaction."""
 ACCOUNTING_FEATURE = 6
 """The first feature level that counts discarded messages and can requeue without raising the delivery count."""
+AUTHENTICATION_FEATURE = 6
+"""The first feature level with logins."""
 ACTIVATION_FEATURE = 5
 """From this feature level on, the cluster must commit ActivateFeatures before it uses a level."""
 

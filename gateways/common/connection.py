@@ -132,6 +132,9 @@ class Connection:
 
     # session.Driver callbacks
 
+    def peer_host(self) -> str:
+        return self._stream.peer_host()
+
     def output_ready(self) -> None:
         if self._writer_idle:
             self._writer_idle = False
@@ -161,6 +164,7 @@ class Connection:
                 if self._session.established:
                     self._owner.on_established(self)
                     return True
+                await self._send_challenge(self._session)
         session = self._session
         if self._last_error is not None:
             session = session or self._owner.new_session(self)
@@ -176,6 +180,13 @@ class Connection:
             refusal.report()
             self._last_error = TlsFailed("this port requires TLS; turn it on in the client, as with plaits://")
             return b""
+
+    async def _send_challenge(self, session: Session) -> None:
+        """Send the output of a handshake with several steps. The session pauses reading while it prepares it."""
+        await self._until_unmuted(session)
+        while not session.closing and (data := session.write_buffer.take()):
+            await self._stream.send_all(data)
+            self._owner.counters.bytes_sent += len(data)
 
     async def _send_final_error(self, session: Session) -> None:
         with trio.move_on_after(FINAL_ERROR_S):

@@ -12,6 +12,9 @@ from plait.wire.errors import PlaitError
 class Driver(Protocol):
     """Callbacks from a session to its socket I/O. They may run in another task, so must not block or do I/O."""
 
+    def peer_host(self) -> str:
+        """Return the client's IP address."""
+
     def output_ready(self) -> None:
         """Signal that the write buffer is no longer empty."""
 

@@ -8,6 +8,8 @@ from gateways.common.limits import ListenerLimits
 
 FRAME_BYTES_MARGIN = 65_536
 """Bytes by which a frame may exceed the maximum batch size, to leave room for its header."""
+LOGIN_BYTES_MAX = 16 * 1024
+"""Maximum input from a client that has yet to log in."""
 PUBLISH_IN_FLIGHT_BYTES = 8 * 1024 * 1024
 """Unacknowledged publish bytes per connection above which reading pauses."""
 REQUESTS_PENDING_MAX = 1_024

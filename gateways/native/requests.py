@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 from gateways.native import browse, receive, transactions
 from gateways.native import subscriptions as topic_subscriptions
+from gateways.native.auth import USER_HANDLERS, login_handlers
 from gateways.native.fetch import Fetch
 from gateways.native.queue_admin import QUEUE_ADMIN_HANDLERS
 from gateways.native.session import Handler, Session
@@ -16,7 +17,7 @@ from node.broker import Fetched, GroupAssignment, Located
 from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
 from plait.wire.dead_letters import FEATURE_ERROR
-from plait.wire.errors import BadRequest, UnsupportedVersion
+from plait.wire.errors import UnsupportedVersion
 from plait.wire.filters import filter_from
 from plait.wire.kinds import FEATURE_RECEIVE, FEATURE_SEEN
 from plait.wire.pinning import FEATURE_PINNED, parse_pinned
@@ -26,8 +27,6 @@ from replication.runtime.actor import Promise
 
 def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
     """Negotiate the protocol version and namespace. Raises UnsupportedVersion or NameInvalid."""
-    if session.established:
-        raise BadRequest("HELLO was already sent on this connection")
     version = min(request.max_version, messages.VERSION_MAX)
     if version < max(request.min_version, messages.VERSION_MIN):
         raise UnsupportedVersion(
@@ -304,7 +303,8 @@ def _assignment_encoder(session: Session, correlation: int) -> Callable[[GroupAs
 
 
 HANDLERS: dict[int, Handler] = {
-    messages.HELLO: hello,
+    **login_handlers(hello),
+    **USER_HANDLERS,
     messages.PING: ping,
     messages.CREATE: create,
     messages.DESCRIBE: describe,

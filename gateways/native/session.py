@@ -15,7 +15,7 @@ from gateways.common.write_buffer import WriteBuffer
 from gateways.native.consume import SessionConsumers
 from gateways.native.counters import Counters
 from gateways.native.fetch import FetchBudget
-from gateways.native.limits import FRAME_BYTES_MARGIN, GatewayLimits
+from gateways.native.limits import FRAME_BYTES_MARGIN, LOGIN_BYTES_MAX, GatewayLimits
 from gateways.native.namespace import Namespace
 from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
@@ -23,6 +23,7 @@ from node.broker import LEASE_MS_MAX, Broker, GroupSummary, TopicInfo, Transacti
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.frames import FrameReader
+from plait.wire.users import AUTHENTICATE
 from replication.runtime.actor import Promise
 
 T = TypeVar("T")
@@ -52,7 +53,9 @@ class Session:
         "fetch_budget",
         "has_requests",
         "heartbeat_timeout_s",
+        "hello",
         "limits",
+        "login",
         "long_polls",
         "max_frame_bytes",
         "namespace",
@@ -77,6 +80,9 @@ class Session:
         self.counters = counters
         self.max_frame_bytes = broker.limits.max_batch_bytes + FRAME_BYTES_MARGIN
         self.namespace = Namespace("")
+        self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked)
+        self.hello: messages.Hello | None = None
+        """The HELLO to answer once the client has logged in."""
         self.established = False
         self.closing = False
         """Whether the session has stopped reading and responding."""
@@ -131,6 +137,9 @@ class Session:
         if self.closing:
             return
         self.bytes_received += len(data)
+        if not self.established and self.bytes_received > LOGIN_BYTES_MAX and self.login.required:
+            self.end(BadRequest(f"more than {LOGIN_BYTES_MAX} bytes came before the login; the connection ends"))
+            return
         self._frames.feed(data)
         self.proceed()
 
@@ -177,6 +186,7 @@ class Session:
         if self.closed:
             return
         self.closed = self.closing = True
+        self.login.close()
         self.has_requests = False
         self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
         if self.publishing.pending:
@@ -311,8 +321,12 @@ class Session:
         try:
             request = messages.parse_request(head)
             kind = request.KIND
-            if not self.established and kind != messages.HELLO:
-                raise BadRequest("the first request must be HELLO; the connection ends")
+            if not self.established and kind != messages.HELLO and (kind != AUTHENTICATE or self.hello is None):
+                raise BadRequest(
+                    "the first request must be HELLO; the connection ends"
+                    if self.hello is None
+                    else "the login is not complete; the connection ends"
+                )
             if payload and kind != messages.PUBLISH:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             self.consumers.on_request(request)
@@ -335,6 +349,9 @@ class Session:
         ):
             self.reading_paused = False
             self._driver.reading_resumed()
+
+    def _on_login_revoked(self, reason: str) -> None:
+        self.finish(Unavailable(f"{reason}; connect and log in again"))
 
     def _on_buffer_full(self) -> None:
         self.reading_paused = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from node.broker.admin import TopicAdmin
+from node.broker.auth import Authenticator
 from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer import Attachments
 from node.broker.consumer_groups import ConsumerGroups
@@ -16,6 +17,7 @@ from node.broker.receiver import Receiver
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.transactions import BrokerTransactions
+from node.broker.users import UserAdmin
 from node.metadata.service import Metadata
 from node.monitoring.status import StatusService
 from node.replicas import Replicas
@@ -58,6 +60,8 @@ class Broker:
         self.admin = TopicAdmin(
             metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions
         )
+        self.auth = Authenticator(metadata, tasks, clock)
+        self.users = UserAdmin(metadata, tasks, clock)
         self.cluster = ClusterAdmin(metadata, tasks, status)
         self.queues = QueueAdmin(metadata, resolver, rpc, tasks)
         self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)

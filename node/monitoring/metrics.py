@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.monitoring.prometheus import Metric
+from node.monitoring.prometheus import Metric, Page
 
 INFO = Metric("node_info", "gauge", "Always 1; the labels identify the node.", ("cluster", "node", "version"))
 HEALTHY = Metric("healthy", "gauge", "1 if the liveness check (/healthz) passes.")
@@ -134,3 +134,11 @@ TLS_RELOAD_FAILED = Metric(
     ("certificate",),
 )
 TLS_FAILURES = Metric("tls_failures_total", "counter", "Connections that failed because of TLS.", ("port",))
+LOGIN_FAILURES = Metric(
+    "login_failures_total", "counter", "Refused logins: credentials, anonymous or throttled.", ("reason",)
+)
+
+
+def put_login_failures(page: Page, failures: dict[str, int]) -> None:
+    for reason, count in failures.items():
+        page.put(LOGIN_FAILURES, count, reason)

@@ -32,6 +32,15 @@ class Client(Wrapped[source.Client]):
     cluster_settings = call(source.Client.cluster_settings)
     change_cluster_settings = call(source.Client.change_cluster_settings)
     delete = call(source.Client.delete)
+    create_user = call(source.Client.create_user)
+    users = call(source.Client.users)
+    change_password = call(source.Client.change_password)
+    delete_user = call(source.Client.delete_user)
+
+    @property
+    def user(self) -> str:
+        """The user that the client logs in as, or "" if it has no credentials."""
+        return self._inner.user
 
     @property
     def cluster_id(self) -> str:

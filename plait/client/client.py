@@ -28,6 +28,7 @@ from plait.client.event_loop import on_asyncio
 from plait.client.exits import is_orderly
 from plait.client.future import Future
 from plait.client.leaders import LeaderPool
+from plait.client.login import find_login
 from plait.client.queue import Backlog as Backlog
 from plait.client.queue import Queue as Queue
 from plait.client.queue_admin import delete
@@ -37,6 +38,7 @@ from plait.client.tasks import BackgroundTasks
 from plait.client.tls import FilePath, tls_context, with_tls
 from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
+from plait.client.users import create_user, set_password
 from plait.wire.errors import NotFound, SettingInvalid, WrongKind
 from plait.wire.messages import (
     Change,
@@ -55,6 +57,7 @@ from plait.wire.messages import (
     Resize,
 )
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
+from plait.wire.users import DeleteUser, ListUsers
 
 DEADLINE_S = 30.0
 """Default request timeout, including reconnects and retries."""
@@ -84,6 +87,11 @@ class Client:
     def cluster_id(self) -> str:
         """The id of the cluster that the client is connected to."""
         return self._connection.cluster_id
+
+    @property
+    def user(self) -> str:
+        """The user that the client logs in as, or "" if it has no credentials."""
+        return self._connection.login.user if self._connection.login is not None else ""
 
     async def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
         """Return the named queue, creating it with `settings` if it does not exist.
@@ -160,6 +168,25 @@ class Client:
         """
         arguments = plain_settings(values), list(reset)
         return (await self._connection.request(lambda: ChangeClusterSettings(0, *arguments), Listed)).items
+
+    async def create_user(self, name: str, password: str, *, administrator: bool = False) -> None:
+        """Create a user. Only a salted hash of the password is sent. Raises AlreadyExists or NameInvalid."""
+        await create_user(self._connection, name, password, administrator)
+
+    async def users(self) -> Sequence[dict[str, Any]]:
+        """List the users, each with `name` and `administrator`."""
+        return (await self._connection.request(lambda: ListUsers(0), Listed)).items
+
+    async def change_password(self, password: str, *, user: str | None = None) -> None:
+        """Change the password of `user`, by default this client's own, and close that user's connections.
+
+        This client reconnects with its new password. Raises NotFound.
+        """
+        await set_password(self._connection, user, password)
+
+    async def delete_user(self, name: str) -> None:
+        """Delete a user and close its connections. Raises NotFound, or InUse for the last administrator."""
+        await self._connection.request(lambda: DeleteUser(0, name), Empty, idempotent=False)
 
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.
@@ -332,6 +359,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
 
     - `address`: "host:port" or "plait://host:port", or a list or comma-separated string of them to try in turn.
       "plaits://host:port" uses TLS and verifies the host name.
+    - `user`, `password`: the credentials. They default to those in the address, then to PLAIT_USER and
+      PLAIT_PASSWORD or PLAIT_PASSWORD_FILE.
     - `namespace`: an isolated set of topics and queues.
     - `name`: the client name shown in the broker's logs.
     - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
@@ -344,7 +373,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     - `outside`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
 
     Leaving the block flushes publishes, cancels consumers and disconnects. Raises Unavailable if no broker
-    responds, TlsFailed, UnsupportedVersion, or BadRequest for an invalid address.
+    responds, AuthenticationFailed, TlsFailed, UnsupportedVersion, or BadRequest for an invalid address.
     """
 
     def __init__(
@@ -360,9 +389,12 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         tls_key: FilePath | None = None,
         ssl_context: ssl.SSLContext | None = None,
         outside: ClientEnvironment | None = None,
+        user: str | None = None,
+        password: str | None = None,
     ) -> None:
         target = parse_target(address)
         self._addresses = target.addresses
+        self._login = find_login(user, password, target.credentials)
         self._namespace = namespace
         self._name = name
         self._deadline_s = seconds(deadline_s)
@@ -419,7 +451,9 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
 
     def _new_client(self) -> Client:
         return Client(
-            Connection(self._addresses, self._name, self._namespace, self._deadline_s, self._environment)
+            Connection(
+                self._addresses, self._name, self._namespace, self._deadline_s, self._environment, self._login
+            )
         )
 
     async def _connected(self, client: Client) -> Client:

@@ -24,6 +24,7 @@ from plait.client.environment import ClientEnvironment, Stream
 from plait.client.event_loop import Event, EventLoop, new_event
 from plait.client.failover import Address, Failover
 from plait.client.future import Future
+from plait.client.login import Exchange, Login
 from plait.client.sockets import RECEIVE_BYTES_MAX
 from plait.client.timers import Timers
 from plait.client.transport import ENDED, Transport, transport_for
@@ -113,7 +114,9 @@ class Connection:
         namespace: str,
         deadline_s: float,
         environment: ClientEnvironment,
+        login: Login | None = None,
     ) -> None:
+        self.login = login
         self.deadline_s = deadline_s
         self.environment = environment
         self.loop = EventLoop()
@@ -323,19 +326,21 @@ class Connection:
     async def _attempt(self, address: Address) -> None:
         """Connect to one address and serve the connection until it ends."""
         stream: Stream | None = None
-        core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace)
         try:
             try:
+                exchange = await self.login.begin() if self.login is not None else None
+                client_first = exchange.client_first if exchange is not None else ""
+                core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace, client_first)
                 with anyio.fail_after(FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S):
                     stream = await self.environment.connect(*address)
                     forking.track(stream)
-                    await self._handshake(stream, core, address)
+                    await self._handshake(stream, core, address, exchange)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
                 self.fatal = self._failover.on_failed_attempt(error)
                 if isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
                     self.fatal = error  # a retry would get the same response
-            if core.welcome is not None and stream is not None:
+            else:
                 await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting
@@ -343,7 +348,9 @@ class Connection:
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
 
-    async def _handshake(self, stream: Stream, core: ConnectionCore[Callback], address: Address) -> None:
+    async def _handshake(
+        self, stream: Stream, core: ConnectionCore[Callback], address: Address, exchange: Exchange | None
+    ) -> None:
         await stream.send(core.outgoing() or b"")
         while core.welcome is None:
             data = await stream.receive(RECEIVE_BYTES_MAX)
@@ -357,11 +364,12 @@ class Connection:
             for event in events:
                 if isinstance(event, ConnectionEnded):
                     raise event.error
-        try:
-            self._check_welcome(core.welcome)  # before listeners see the connection
-        except PlaitError:
-            core.welcome = None
-            raise
+                if isinstance(event, Ok) and exchange is not None and (reply := await exchange.step(event.fields)):
+                    core.authenticate(reply)
+                    await stream.send(core.outgoing() or b"")
+        if exchange is not None:
+            exchange.finish()
+        self._check_welcome(core.welcome)  # before listeners see the connection
 
     def _check_welcome(self, welcome: Welcome) -> None:
         """Let subclasses reject a broker after the handshake by raising PlaitError."""

@@ -30,6 +30,7 @@ from plait.wire.messages import (
     parse_response,
 )
 from plait.wire.subscribing import FETCH_MATCHING, POSITION
+from plait.wire.users import OPTION_SCRAM, Authenticate
 
 T = TypeVar("T")
 
@@ -54,14 +55,15 @@ class ConnectionEnded:
     error: PlaitError
 
 
-Event = Welcome | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
+Event = Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
 
 
 class ConnectionCore(Generic[T]):
     """The client's side of the native protocol, version 1 (`plait.wire.messages`)."""
 
-    def __init__(self, name: str, namespace: str) -> None:
-        """Queue HELLO as the first outgoing frame."""
+    def __init__(self, name: str, namespace: str, client_first: str = "") -> None:
+        """Queue HELLO as the first outgoing frame. With `client_first`, the login's responses are `Ok` events."""
+        self._logs_in = bool(client_first)
         self.welcome: Welcome | None = None
         """The handshake response. No request may be sent while this is None."""
         self._reader = FrameReader(INCOMING_FRAME_BYTES_MAX)
@@ -69,7 +71,7 @@ class ConnectionCore(Generic[T]):
         self._pending: dict[int, T] = {}
         self._long_polls: dict[int, None] = {}  # correlation ids of pending long polls
         self._correlation = 1
-        options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True}
+        options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_SCRAM: client_first}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property
@@ -94,6 +96,9 @@ class ConnectionCore(Generic[T]):
         if request.KIND in _LONG_POLLS:
             self._long_polls[request.correlation] = None
 
+    def authenticate(self, client_final: str) -> None:
+        self._send(Authenticate(1, client_final), ())
+
     def outgoing(self) -> bytes | None:
         """Take the bytes to write to the socket, or None if there are none."""
         if not self._outgoing:
@@ -109,7 +114,9 @@ class ConnectionCore(Generic[T]):
         for head, payload in self._reader.frames():
             response = parse_response(head, payload)
             if isinstance(response, Ok):
-                if response.correlation:  # 0 is a heartbeat
+                if self.welcome is None and self._logs_in:
+                    events.append(response)
+                elif response.correlation:  # 0 is a heartbeat
                     events.append(ResponseReceived(self._token(response.correlation), response))
             elif isinstance(response, (Deliver, ConsumerGone)):
                 events.append(response)

@@ -28,7 +28,7 @@ class LeaderConnection(Connection):
     """A direct connection to one node. It never reconnects; the pool replaces it."""
 
     def __init__(self, main: Connection, node_id: int, address: Address) -> None:
-        super().__init__([address], main.name, main.namespace, math.inf, main.environment)
+        super().__init__([address], main.name, main.namespace, math.inf, main.environment, main.login)
         self.node_id = node_id
         self._main = main
         self._address = address

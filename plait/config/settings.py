@@ -23,6 +23,7 @@ from plait.wire.addresses import PORT_MAX, split_address
 VARIABLE_PREFIX = "PLAIT_"
 VARIABLES_OF_OTHERS = frozenset(
     {"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"}
+    | {"USER", "PASSWORD", "PASSWORD_FILE"}
 )
 """PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(
@@ -203,6 +204,19 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"default": "require, with --peer-tls-cert"},
         ),
     ] = None
+    admin_password_file: Annotated[
+        str,
+        Meta(
+            description="File with the first password of the user admin; turns authentication on for the cluster",
+            extra={"shape": "FILE"},
+        ),
+    ] = ""
+    reset_admin_password: Annotated[
+        bool,
+        Meta(
+            description="Replace a lost admin password with the one in --admin-password-file", extra={"shape": ""}
+        ),
+    ] = False
     insecure: Annotated[
         bool,
         Meta(

@@ -55,6 +55,12 @@ class TlsFailed(PlaitError):
     code = "tls_failed"
 
 
+class AuthenticationFailed(PlaitError):
+    """The user name or password is missing or wrong. The connection is closed, and the SDK does not retry."""
+
+    code = "authentication_failed"
+
+
 class NameInvalid(PlaitError):
     """A name is reserved, has an invalid length, or contains invalid characters."""
 

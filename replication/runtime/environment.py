@@ -90,6 +90,10 @@ class Disk(Protocol):
 class Stream(trio.abc.HalfCloseableStream):
     """A trio stream that can also be read and written within a turn, without task switches."""
 
+    def peer_host(self) -> str:
+        """Return the IP address of the other end, or "" if it is unknown."""
+        return ""
+
     @abstractmethod
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         """Call `on_data` in a turn for each chunk of input, until it returns False. Return False at end of stream.

@@ -28,6 +28,12 @@ class PolledStream(Stream):
         self._reader: tuple[trio.lowlevel.Task, Callable[[bytes], bool]] | None = None
         self._result: bool | Exception = False
 
+    def peer_host(self) -> str:
+        try:
+            return str(self.socket.getpeername()[0])
+        except OSError:  # already disconnected
+            return ""
+
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         await trio.lowlevel.checkpoint_if_cancelled()
         if self.socket.fileno() < 0:

@@ -107,6 +107,9 @@ class TlsStream(Stream):
         self._failure = ""
         self._unread = b""
 
+    def peer_host(self) -> str:
+        return self._inner.peer_host()
+
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         await self._start()
         while not self._unread:

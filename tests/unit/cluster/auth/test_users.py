@@ -5,7 +5,6 @@ from __future__ import annotations
 import cbor2
 import pytest
 
-from cluster.auth.passwords import hash_password
 from cluster.auth.users import PATTERN_CHARACTERS_MAX, TAGS_MAX, Permissions, User, check_pattern
 from cluster.model.commands import CommandUnknown, decode_command, encode_command
 from cluster.model.definition_commands import (
@@ -16,6 +15,7 @@ from cluster.model.definition_commands import (
     SetPermissions,
 )
 from plait.wire import errors
+from plait.wire.passwords import hash_password
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 SECRET = hash_password("open sesame", b"salt", 1_000)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.auth.passwords import hash_password
 from cluster.catalogue.machine import Catalogue
 from cluster.exchanges.table import PREDECLARED
 from cluster.model.commands import Bootstrap, CreateTopic, DeleteTopic, RegisterNode, encode_command
@@ -23,6 +22,7 @@ from cluster.model.definition_commands import (
     Unbind,
 )
 from cluster.model.features import FEATURES
+from plait.wire.passwords import hash_password
 
 HOSTS = st.sampled_from(["/", "v", "nowhere"])
 EXCHANGES = st.sampled_from(["a", "b", "c", "amq.topic", "amq.x", ""])

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
+from cluster.auth.principal import ANONYMOUS
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.requests import HANDLERS
@@ -95,6 +97,11 @@ class ScriptedBroker:
         return lambda *arguments: self.ask(method, *arguments)
 
     @property
+    def auth(self):
+        login = SimpleNamespace(required=False, principal=ANONYMOUS, skip=lambda: None, close=lambda: None)
+        return SimpleNamespace(new_login=lambda source, on_revoked: login)
+
+    @property
     def groups(self) -> ScriptedPart:
         return ScriptedPart(self, "groups")
 
@@ -171,6 +178,9 @@ class Talk:
         self._reader = FrameReader(64 << 20)
         if hello:
             assert isinstance(self.say(messages.Hello(1))[0], messages.Welcome)
+
+    def peer_host(self) -> str:
+        return "127.0.0.1"
 
     def output_ready(self) -> None:
         self.events.append("output")

@@ -1,0 +1,241 @@
+"""Authentication for all gateways (`Broker.auth`). Each client connection has one `Login`.
+
+The broker never hashes a password: SCRAM leaves that to the client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import astuple
+from typing import Any
+
+import structlog
+import trio
+
+from cluster.auth.passwords import decoy, parse_hash
+from cluster.auth.principal import ANONYMOUS, Principal
+from cluster.auth.throttle import LoginThrottle
+from cluster.model.account_commands import EnableAuthentication
+from cluster.model.features import AUTHENTICATION_FEATURE
+from node.broker.requests import spawn_request
+from node.metadata.service import Metadata
+from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
+from plait.wire.passwords import MECHANISM
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+_logger = structlog.get_logger("plait.auth")
+
+CLIENT_FIRST_BYTES_MAX = 1_000
+"""Maximum size of SCRAM's first message, which bounds the cost of normalizing the user name."""
+USER_CHARACTERS_MAX = 256
+"""A longer name, which no user has, is truncated in logs and rate limits."""
+CATCH_UP_S = 0.5
+"""How long a login waits for the latest users before it uses this node's copy."""
+ENABLE_RETRY_MS = 200
+
+
+class Authenticator:
+    def __init__(self, metadata: Metadata, tasks: Tasks, clock: Clock) -> None:
+        self.failures = {"credentials": 0, "anonymous": 0, "throttled": 0}
+        """Refused logins by reason."""
+        self.accounts = metadata.catalogue.accounts
+        self.tasks = tasks
+        self.logins: dict[Login, None] = {}
+        """The completed logins of open connections."""
+        self._metadata = metadata
+        self._clock = clock
+        self._throttle = LoginThrottle()
+        self._demanded = False
+        self._mechanism: Any = None
+
+    @property
+    def required(self) -> bool:
+        """Whether clients must log in: the cluster says so, or this node is about to make it say so."""
+        return self._demanded or self.accounts.enabled
+
+    def new_login(self, source: str, on_revoked: Callable[[str], None]) -> Login:
+        """`source` is the client's IP address. `on_revoked` gets a reason and must close the connection."""
+        return Login(self, source, on_revoked)
+
+    async def enable(self, command: EnableAuthentication) -> None:
+        """Refuse anonymous clients from now on, and turn authentication on for the cluster as soon as possible."""
+        self._demanded = True
+        if self.accounts.enabled and not command.reset:
+            _logger.info("authentication is already on; the admin password file is not used")
+        elif not await self._submit(command):
+            _logger.warning(
+                "refusing all clients until authentication is on",
+                needs=f"a majority of the nodes, and feature level {AUTHENTICATION_FEATURE} on all of them",
+            )
+            self.tasks.spawn("enable authentication", self._retry, command)
+
+    def on_users_changed(self) -> None:
+        """Close the connections whose login is no longer valid."""
+        for login in list(self.logins):
+            login.revalidate()
+
+    async def _retry(self, command: EnableAuthentication) -> None:
+        while not await self._submit(command):
+            await self._clock.sleep_until(self._clock.monotonic_ns() + ENABLE_RETRY_MS * 1_000_000)
+
+    async def _submit(self, command: EnableAuthentication) -> bool:
+        try:
+            await self._metadata.submit(command)
+        except PlaitError as error:
+            if not error.retriable:
+                raise
+            return False
+        if command.reset:
+            _logger.warning("admin password reset", fix="remove --reset-admin-password before the next start")
+        else:
+            _logger.info("authentication is on")
+        return True
+
+    # called by Login
+
+    async def mechanism(self) -> Any:
+        if self._mechanism is None:
+            self._mechanism = await self.tasks.offload("auth", _import_mechanism)
+        return self._mechanism
+
+    async def catch_up(self) -> bool:
+        """Wait for all committed changes to users. Return False if they cannot be confirmed."""
+        with trio.move_on_after(CATCH_UP_S):
+            try:
+                await self._metadata.read_barrier()
+            except PlaitError:
+                return False
+            return True
+        return False
+
+    def check_rate(self, source: str, user: str) -> None:
+        if wait_ms := self._throttle.wait_ms(source, user[:USER_CHARACTERS_MAX], self._now_ms()):
+            self.failures["throttled"] += 1
+            raise LimitReached(
+                "too many failed logins from this address; check the user name and password, and try again later",
+                retry_after_ms=wait_ms,
+            )
+
+    def record_failure(self, source: str, user: str, reason: str) -> None:
+        self.failures[reason] += 1
+        user, now_ms = user[:USER_CHARACTERS_MAX], self._now_ms()
+        if not self._throttle.wait_ms(source, user, now_ms):  # which also limits the log's growth
+            self._throttle.failed(source, user, now_ms)
+            _logger.warning("login failed", user=user, source=source, reason=reason)
+
+    def record_success(self, source: str, user: str) -> None:
+        self._throttle.succeeded(source, user)
+        _logger.debug("logged in", user=user, source=source)
+
+    def _now_ms(self) -> int:
+        return self._clock.monotonic_ns() // 1_000_000
+
+
+class Login:
+    """The authentication state of one connection. After any error, the gateway must close the connection."""
+
+    __slots__ = ("_auth", "_current", "_hash", "_on_revoked", "_scram", "_source", "_user", "principal")
+
+    def __init__(self, auth: Authenticator, source: str, on_revoked: Callable[[str], None]) -> None:
+        self.principal: Principal = ANONYMOUS
+        self._auth = auth
+        self._source = source
+        self._on_revoked = on_revoked
+        self._user = ""
+        self._hash = ""
+        self._scram: Any = None
+        self._current = False
+        """Whether the user table was known to be up to date when the challenge was made."""
+
+    @property
+    def required(self) -> bool:
+        return self._auth.required
+
+    def skip(self) -> None:
+        """Continue as an anonymous client. Raises AuthenticationFailed if authentication is on."""
+        if self.required:
+            self._auth.record_failure(self._source, "", "anonymous")
+            raise AuthenticationFailed(
+                "this cluster requires a user name and password; put them in the address, as in "
+                "plait://USER:PASSWORD@HOST:PORT, or set PLAIT_USER and PLAIT_PASSWORD"
+            )
+        self._auth.logins[self] = None
+
+    def start_scram(self, client_first: str) -> Promise[str]:
+        """Return the challenge (server-first-message). Unknown users get one too."""
+        return spawn_request(self._auth.tasks, "login", self._challenge(client_first))
+
+    def finish_scram(self, client_final: str) -> str:
+        """Verify the client's proof, set `principal` and return the broker's proof (server-final-message).
+
+        Raises AuthenticationFailed, BadRequest, LimitReached or Unavailable.
+        """
+        auth, scram, self._scram = self._auth, self._scram, None
+        if scram is None:
+            raise BadRequest("no login is in progress on this connection")
+        auth.check_rate(self._source, self._user)  # here, so that parallel connections get no extra guesses
+        if not (_accepts(scram.set_client_final, client_final) and self._hash_is_valid()):
+            auth.record_failure(self._source, self._user, "credentials")
+            if self._current:
+                raise AuthenticationFailed(f"wrong user name or password for user {self._user!r:.300}")
+            raise Unavailable(
+                "the user name or password is wrong, or newer than this node's copy, which it cannot update now"
+            )
+        auth.record_success(self._source, self._user)
+        auth.logins[self] = None
+        self.principal = Principal(self._user)
+        return str(scram.get_server_final())
+
+    def revalidate(self) -> None:
+        if not self._user and self.required:
+            reason = "authentication was turned on"
+        elif self._user and not self._hash_is_valid():
+            reason = f"user {self._user!r} was deleted or has a new password"
+        else:
+            return
+        self.close()
+        self._on_revoked(reason)
+
+    def close(self) -> None:
+        self._auth.logins.pop(self, None)
+
+    async def _challenge(self, client_first: str) -> str:
+        auth = self._auth
+        scram = (await auth.mechanism()).make_server(self._look_up)
+        self._current = await auth.catch_up()
+        if not auth.accounts.enabled:
+            raise Unavailable(
+                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
+            )
+        fits = len(client_first.encode()) <= CLIENT_FIRST_BYTES_MAX
+        if not (fits and _accepts(scram.set_client_first, client_first)):
+            auth.record_failure(self._source, "", "credentials")
+            raise BadRequest(f"expected a {MECHANISM} client-first-message without channel binding")
+        self._scram = scram
+        return str(scram.get_server_first())
+
+    def _look_up(self, user: str) -> tuple[Any, ...]:
+        accounts = self._auth.accounts
+        self._user, self._hash = user, accounts.password_hash(user)
+        fallback = decoy(accounts.decoy_key, user)  # for every user, so that the timing is similar
+        return astuple(parse_hash(self._hash) if self._hash else fallback)
+
+    def _hash_is_valid(self) -> bool:
+        return bool(self._hash) and self._hash == self._auth.accounts.password_hash(self._user)
+
+
+def _import_mechanism() -> Any:
+    from scramp import ScramMechanism
+
+    return ScramMechanism(MECHANISM)
+
+
+def _accepts(step: Callable[[str], None], message: str) -> bool:
+    from scramp import ScramException
+
+    try:
+        step(message)
+    except (ScramException, ValueError):
+        return False
+    return True

@@ -1,0 +1,64 @@
+"""User administration (`Broker.users`). Passwords arrive as hashes."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec import Struct
+
+from cluster.auth.accounts import ADMINISTRATOR
+from cluster.auth.passwords import check_new_hash
+from cluster.model.account_commands import AccountCommand, ChangePassword, CreateAccount, DeleteAccount
+from cluster.model.field_tables import check_short_text
+from node.broker.requests import spawn_request
+from node.metadata.service import Metadata
+from plait.wire.errors import NameInvalid
+from plait.wire.passwords import normalize
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+
+class UserInfo(Struct, frozen=True):
+    name: str
+    administrator: bool
+
+
+class UserAdmin:
+    def __init__(self, metadata: Metadata, tasks: Tasks, clock: Clock) -> None:
+        self._metadata = metadata
+        self._tasks = tasks
+        self._clock = clock
+
+    def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
+        """Fails with AlreadyExists, NameInvalid, BadRequest or LimitReached."""
+        command = CreateAccount(name, check_new_hash(password_hash), administrator, self._clock.wall_ms())
+        return spawn_request(self._tasks, "create user", self._create(command))
+
+    def names(self) -> Promise[list[UserInfo]]:
+        """List the users, sorted by name."""
+        return spawn_request(self._tasks, "list users", self._names())
+
+    def set_password(self, name: str, password_hash: str) -> Promise[None]:
+        """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
+        command = ChangePassword(name, check_new_hash(password_hash), self._clock.wall_ms())
+        return spawn_request(self._tasks, "set password", self._submit(command))
+
+    def delete(self, name: str) -> Promise[None]:
+        """Delete a user and close its connections. Fails with NotFound, or InUse for the last administrator."""
+        return spawn_request(self._tasks, "delete user", self._submit(DeleteAccount(name, self._clock.wall_ms())))
+
+    async def _create(self, command: CreateAccount) -> None:
+        name = check_short_text("user name", command.name, 1)
+        normal = await self._tasks.offload("auth", partial(normalize, name))
+        if normal != name:  # SCRAM normalizes the name, so this user could never log in
+            fix = f"use {normal!r}" if normal else "remove emoji and other characters that it prohibits"
+            raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
+        await self._submit(command)
+
+    async def _submit(self, command: AccountCommand) -> None:
+        await self._metadata.submit(command)
+
+    async def _names(self) -> list[UserInfo]:
+        await self._metadata.read_barrier()
+        users = sorted(self._metadata.catalogue.definitions.users.all(), key=lambda user: user.name)
+        return [UserInfo(user.name, ADMINISTRATOR in user.tags) for user in users]

@@ -1,0 +1,23 @@
+"""Load the password of the first administrator. Errors never include it."""
+
+from __future__ import annotations
+
+from plait.config.settings import Settings, SettingsError
+
+
+def admin_password_hash(settings: Settings) -> str:
+    """Return the hash of the password in --admin-password-file, or "" without it. Raises SettingsError."""
+    if not settings.admin_password_file:
+        if settings.reset_admin_password:
+            raise SettingsError("setting reset_admin_password: give the new password with --admin-password-file")
+        return ""
+    import secrets
+
+    from plait.password_file import read_password_file
+    from plait.wire.errors import BadRequest
+    from plait.wire.passwords import SALT_BYTES, hash_password
+
+    try:
+        return hash_password(read_password_file(settings.admin_password_file), secrets.token_bytes(SALT_BYTES))
+    except BadRequest as error:
+        raise SettingsError(f"setting admin_password_file: {error.message}") from None
