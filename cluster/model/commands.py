@@ -16,6 +16,7 @@ from cluster.model.account_commands import ACCOUNT_NUMBERS, AccountCommand
 from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, Definition
 from cluster.model.features import (
     ACCOUNTING_FEATURE,
+    AUTHENTICATION_FEATURE,
     DEFINITIONS_FEATURE,
     EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,

@@ -226,7 +226,7 @@ class Login:
 
 
 def _import_mechanism() -> Any:
-    from scramp import ScramMechanism
+    from scramp import ScramMechanism  # type: ignore[import-untyped]  # no stubs
 
     return ScramMechanism(MECHANISM)
 

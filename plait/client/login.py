@@ -81,7 +81,7 @@ class Exchange:
     """One login attempt. scramp cannot reuse derived keys, so the proofs of RFC 5802 are computed here."""
 
     def __init__(self, login: Login) -> None:
-        from scramp import ScramClient
+        from scramp import ScramClient  # type: ignore[import-untyped]  # no stubs
 
         self._login = login
         self._scram = ScramClient([MECHANISM], login.user, "")

@@ -47,7 +47,7 @@ def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS) -> s
 
 def normalize(text: str) -> str:
     """Apply SASLprep (RFC 4013). Return "" if it prohibits the text."""
-    from scramp.utils import ScramException, saslprep
+    from scramp.utils import ScramException, saslprep  # type: ignore[import-untyped]  # no stubs
 
     with suppress(ScramException):
         return str(saslprep(text))

@@ -8,26 +8,16 @@ from hashlib import pbkdf2_hmac, sha256
 
 import pytest
 
-from cluster.auth.passwords import (
-    HASH_CHARACTERS_MAX,
-    ITERATIONS_DEFAULT,
-    SALT_BYTES,
-    check_hash,
-    hash_password,
-    verify_password,
-)
+from cluster.auth.passwords import HASH_CHARACTERS_MAX, check_hash, check_new_hash
 from plait.wire import errors
+from plait.wire.passwords import SALT_BYTES, hash_password
 
 
-def test_the_right_password_matches_and_others_do_not():
-    kept = hash_password("grün & blau", b"0123456789abcdef")
-    assert verify_password("grün & blau", kept)
-    assert not verify_password("gruen & blau", kept)
-    assert not verify_password("", kept)
-    assert not verify_password("grün & blau", "")
-    assert check_hash(kept) == kept
-    assert len(kept) <= HASH_CHARACTERS_MAX
-    assert str(ITERATIONS_DEFAULT) in kept
+def test_new_hashes_must_have_the_standard_parameters():
+    assert check_new_hash(hash_password("grün & blau", bytes(SALT_BYTES)))
+    for other in (hash_password("a", b"short"), hash_password("a", bytes(SALT_BYTES), 4_096)):
+        with pytest.raises(errors.BadRequest, match="iterations"):
+            check_new_hash(other)
 
 
 def test_the_same_password_with_another_salt_is_another_hash():

@@ -1,0 +1,22 @@
+"""Rate limits on failed logins."""
+
+from cluster.auth.throttle import SOURCE_BURST, USER_BURST, USER_INTERVAL_MS, LoginThrottle
+
+
+def test_failures_block_only_that_user_on_that_address_for_a_while():
+    throttle = LoginThrottle()
+    for _ in range(USER_BURST):
+        assert throttle.wait_ms("a", "kim", 0) == 0
+        throttle.failed("a", "kim", 0)
+    assert throttle.wait_ms("a", "kim", 0) == USER_INTERVAL_MS
+    assert throttle.wait_ms("a", "kim", USER_INTERVAL_MS) == 0
+    assert throttle.wait_ms("b", "kim", 0) == throttle.wait_ms("a", "lee", 0) == 0
+
+
+def test_failures_for_many_users_block_the_address_except_for_its_known_users():
+    throttle = LoginThrottle()
+    throttle.succeeded("a", "kim")
+    for number in range(SOURCE_BURST):
+        throttle.failed("a", str(number), 0)
+    assert throttle.wait_ms("a", "lee", 0) > 0
+    assert throttle.wait_ms("a", "kim", 0) == throttle.wait_ms("b", "lee", 0) == 0
