@@ -284,7 +284,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 refusals_max=plan.descriptors.transient,
                 heartbeat_timeout_s=settings.heartbeat_timeout_s,
             )
-            check_authentication(settings, plan, False)
+            check_authentication(settings, plan, node.broker.auth.required)
             gateway = NativeGateway(tls.for_clients("native"), node.broker, *plan.addresses.native, limits)
             native = join_address(*await gateway.start())
             nursery.start_soon(gateway.run, name="native gateway")

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import anyio
 import pytest
+import trustme
 from scramp import ScramClient
 
 import plait
@@ -299,3 +300,16 @@ def test_one_node_turns_authentication_on_for_the_cluster(tmp_path):
         nodes[0].kill()
         nodes[1].kill()
         assert log_in(nodes[2], **ADMIN) == "admin", "operators can log in without a quorum"
+
+
+def test_login_over_tls_knows_the_source_address(tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
+    tls = ["--tls-cert", str(tmp_path / "node.pem"), "--tls-key", str(tmp_path / "node.pem")]
+    with BrokerProcess(tmp_path, [*password_flags(tmp_path), *tls, "--log-format", "json"]) as broker:
+        broker.address = f"plaits://{broker.address}"
+        assert log_in(broker, tls_ca=tmp_path / "ca.pem", **ADMIN) == "admin"
+        with pytest.raises(plait.AuthenticationFailed):
+            log_in(broker, tls_ca=tmp_path / "ca.pem", user="admin", password=SECRET)
+        assert re.search(r'"source": ?"127.0.0.1"', broker.log_tail())
