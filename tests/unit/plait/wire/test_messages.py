@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import browse, errors, messages, queue_admin, receive, subscribing
+from plait.wire import browse, errors, messages, queue_admin, receive, subscribing, users
 from plait.wire.batch import RecordRun
 from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MAX, U32_MAX
 from plait.wire.frames import FrameReader, encode_frame
@@ -139,6 +139,11 @@ REQUESTS = [
     (subscribing.Position(5, "s", "t", -1, 0), "86 1843 05 6173 6174 20 00"),
     (Commit(6, "s", "t", [(0, 5)], 9), "86 1818 06 6173 6174 81 820005 09"),
     (MemberCommit(7, "s", "m", 4, "t", [(0, 5)], 9), "88 182b 07 6173 616d 04 6174 81 820005 09"),
+    (users.Authenticate(1, "c"), "83 185a 01 6163"),
+    (users.CreateUser(1, "u", "h", True), "85 185b 01 6175 6168 f5"),
+    (users.ListUsers(1), "82 185c 01"),
+    (users.SetPassword(1, "u", "h"), "84 185d 01 6175 6168"),
+    (users.DeleteUser(1, "u"), "83 185e 01 6175"),
     (queue_admin.Claim(23, 1, 0, [(3, 4)], 5000, 10, True), "88 1837 17 01 00 81 820304 191388 0a f5"),
     (queue_admin.Purge(24, "q", [(0, 5)], False), "85 1838 1818 6171 81 820005 f4"),
     (queue_admin.Redrive(25, "d", "t", "", "q", 0), "87 1839 1819 6164 6174 60 6171 00"),
