@@ -226,7 +226,7 @@ async def test_invalid_delivery_options_are_rejected(plait_broker: PlaitBroker) 
         queue = await client.queue("orders")
         with pytest.raises(plait.BadRequest, match="priority"):
             await queue.publish(b"x", priority=10)
-        with pytest.raises(plait.BadRequest, match=r"record 1 of the batch.*plait\.ttl"):
+        with pytest.raises(plait.BadRequest, match=r"plait\.ttl.*\n.*message at index 1"):
             await queue.publish_many([b"good", plait.Message(b"bad", headers={"plait.ttl": b"soon"})])
         with pytest.raises(TypeError, match="delay_ms"):
             await queue.publish(b"x", delay_ms=5)  # type: ignore[call-arg]  # a typing error is what this is about

@@ -208,6 +208,9 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
             self.most = max(self.most, self.held)
             super().deliver(partition, runs)
 
+        def acked(self, _: object) -> None:
+            self.held -= 1
+
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
@@ -225,8 +228,9 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
             while done < 200:
                 for inbox, attachment in members:
                     for _, lease, offset, *_ in inbox.items:
-                        await attachment.settle(0, "ack", 0, [(lease, offset, offset)]).wait()
-                        inbox.held -= 1
+                        ack = attachment.settle(0, "ack", 0, [(lease, offset, offset)])
+                        ack.then(inbox.acked)  # the next delivery can come before this task resumes
+                        await ack.wait()
                         done += 1
                     inbox.items.clear()
                 await trio.lowlevel.checkpoint()

@@ -84,7 +84,8 @@ async def _catch_up(world: World) -> None:
         assert (successor.group.term, successor.topic.settings.lease_ms) == (term, 5_000)
 
 
-def test_leader_serves_once_its_catalogue_catches_up() -> None:
+def test_leader_serves_once_its_catalogue_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)  # also after the catalogue resumes
     simulate(0, _catch_up)
 
 
