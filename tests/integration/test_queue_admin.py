@@ -195,6 +195,9 @@ async def test_claim_survives_failover(tmp_path: Path) -> None:
                 # the request may have gone to the killed node
                 with pytest.raises((plait.LeaseLost, plait.OutcomeUnknown)):
                     await held[0].ack()
+                with anyio.fail_after(60):  # an ack waits only 5 s for an election
+                    while await brokers.leader() in (0, leader):
+                        await anyio.sleep(0.05)
                 await taken[0].ack()
                 await held[2].ack()
                 assert await claimed(rescuer) == [(0, 3)]
