@@ -17,6 +17,9 @@ SAMPLE_MIN = 20
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# By default the collector runs after every 700 new objects, which slows imports, parsing and simulations.
+gc.set_threshold(50_000)
+
 settings.register_profile("plait", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("plait")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import subprocess
@@ -50,12 +51,8 @@ def clean_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PLAIT"))}
 
 
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel that `scripts/verify compiled` built, or else a pure Python wheel of this checkout."""
-    if COMPILED_WHEEL:
-        return Path(COMPILED_WHEEL)
-    folder = tmp_path_factory.mktemp("wheel")
+def build_wheel(folder: Path) -> Path:
+    """Build a pure Python wheel of this checkout."""
     subprocess.run(
         [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", folder, ROOT],
         check=True,
@@ -67,17 +64,29 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return built
 
 
-@pytest.fixture(scope="module")
-def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installed:
-    """An empty environment into which the wheel was installed."""
-    folder = tmp_path_factory.mktemp("environment")
-    venv.create(folder, with_pip=True, symlinks=True)
-    environment = Installed(folder)
-    quiet = ("--quiet", "--disable-pip-version-check")
-    environment.run(
-        "python", "-m", "pip", "install", *quiet, "--constraint", str(ROOT / "constraints.txt"), str(wheel)
+def install(wheel: Path, folder: Path) -> None:
+    venv.create(folder, clear=True, symlinks=True)
+    pip = (sys.executable, "-m", "pip", "--python", folder / "bin" / "python", "--disable-pip-version-check")
+    subprocess.run(
+        [*pip, "install", "--quiet", "--no-compile", "--constraint", ROOT / "constraints.txt", wheel],
+        check=True,
+        timeout=COMMAND_S,
+        env=clean_environment(),
     )
-    return environment
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Installed:
+    """An empty environment with the wheel of `scripts/verify compiled` or a new one. xdist workers share it."""
+    base = tmp_path_factory.getbasetemp()
+    folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "wheel"
+    folder.mkdir(exist_ok=True)
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "installed").exists():
+            install(Path(COMPILED_WHEEL) if COMPILED_WHEEL else build_wheel(folder), folder / "environment")
+            (folder / "installed").touch()
+    return Installed(folder / "environment")
 
 
 @contextmanager

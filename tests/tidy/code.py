@@ -92,6 +92,8 @@ def environment_bypasses(name: str, text: str) -> Iterator[str]:
 
 def unexplained_broad_excepts(name: str, text: str) -> Iterator[str]:
     """Report `except Exception` or broader without a comment or re-raise."""
+    if "except" not in text:
+        return
     lines = text.splitlines()
     for node in ast.walk(ast.parse(text)):
         if not isinstance(node, ast.ExceptHandler):

@@ -57,7 +57,7 @@ def undefined_names(mutant: Mutant) -> list[str]:
                 if instruction.opname == "LOAD_GLOBAL":
                     if name not in function.__globals__ and not hasattr(builtins, name):
                         undefined.append(name)
-                elif instruction.opname.endswith(("_ATTR", "_METHOD")) and name not in _attributes():
+                elif instruction.opname.endswith(("_ATTR", "_METHOD")) and not _is_attribute(name):
                     undefined.append(f".{name}")
     return undefined
 
@@ -70,7 +70,18 @@ def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
 
 
 @cache
-def _attributes() -> set[str]:
-    trees = (ast.parse(repository.text_of(name)) for name in repository.python_files(*repository.PACKAGES))
-    used = {node.attr for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
-    return used.union(*map(dir, (dict, list, set, str)))
+def _is_attribute(name: str) -> bool:
+    if any(hasattr(kind, name) for kind in (dict, list, set, str)):
+        return True
+    return any(name in _attributes(text) for text in _sources() if f".{name}" in text)
+
+
+@cache
+def _sources() -> list[str]:
+    """Plait's source files, shortest first so that little is parsed."""
+    return sorted(map(repository.text_of, repository.python_files(*repository.PACKAGES)), key=len)
+
+
+@cache
+def _attributes(text: str) -> set[str]:
+    return {node.attr for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Attribute)}
