@@ -190,6 +190,7 @@ def test_blocking_client_can_browse(plait_broker: PlaitBroker) -> None:
         assert queue.trace(0, 0).state == "ready"
 
 
+@pytest.mark.verify
 async def test_browse_results_survive_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

@@ -18,6 +18,7 @@ from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
 from plait.wire.errors import TransactionAborted
 from tests.integration.forked_cli import run_cli
+from tests.sampling import sampled
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND_S = 60
@@ -488,7 +489,7 @@ def test_ready_file_lists_addresses_and_is_removed_on_exit(tmp_path: Path) -> No
     assert not (tmp_path / "ready.json").exists()
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", sampled([signal.SIGTERM, signal.SIGINT], [signal.SIGTERM]))
 def test_signal_stops_broker_cleanly_and_keeps_data(number: signal.Signals, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path, ["--log-format", "json"])
     broker.start()

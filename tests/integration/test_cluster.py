@@ -51,6 +51,7 @@ async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path)
         await cluster.agreed("events")
 
 
+@pytest.mark.verify
 async def test_leases_of_a_dead_node_last_until_it_restarts(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))

@@ -82,6 +82,7 @@ async def test_wiped_node_cannot_rejoin_with_its_old_id(brokers: Brokers, tmp_pa
     assert "disk was rolled back or replaced" in (tmp_path / "log-3").read_text()
 
 
+@pytest.mark.verify
 async def test_stale_disk_copy_is_rejected_on_every_attempt(brokers: Brokers, tmp_path: Path) -> None:
     await brokers.start(*NODES)
     data, copy = tmp_path / "data-1", tmp_path / "copy"

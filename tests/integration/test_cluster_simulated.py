@@ -16,6 +16,7 @@ from node.node import Node, NodeSettings
 from plait.client.environment import Outside
 from plait.wire.errors import NotLeader, PlaitError
 from tests.integration.nodes import batch_of
+from tests.sampling import sampled
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet
@@ -146,11 +147,12 @@ async def _publish_through_a_cut(world: World) -> None:
     assert found == values
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_isolated_leader_causes_no_loss_or_duplicates(seed: int) -> None:
     simulate(seed, _publish_through_a_cut)
 
 
+@pytest.mark.verify
 def test_equal_seeds_give_equal_runs() -> None:
     assert simulate(7, _publish_through_a_cut) == simulate(7, _publish_through_a_cut)
 
@@ -194,7 +196,7 @@ async def _ask_a_stale_leader(world: World) -> None:
         assert found in ([b"before", b"after"], [b"before", b"in vain", b"after"])
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_stale_leader_serves_no_linearizable_reads(seed: int) -> None:
     simulate(seed, _ask_a_stale_leader)
 
@@ -228,6 +230,6 @@ async def _consume_through_a_cut(world: World) -> None:
         assert trio.current_time() - began_s < 30, "nobody had to wait for the leases' deadlines"
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_leases_of_isolated_node_are_released_when_it_reconnects(seed: int) -> None:
     simulate(seed, _consume_through_a_cut)

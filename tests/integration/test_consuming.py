@@ -198,6 +198,7 @@ async def test_exclusive_queue_is_private_and_deleted_on_disconnect(plait_broker
         await gone(client, "answers")
 
 
+@pytest.mark.verify
 async def test_unused_and_exclusive_queues_are_deleted_across_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
@@ -222,6 +223,7 @@ async def test_unused_and_exclusive_queues_are_deleted_across_failover(tmp_path:
         brokers.kill_all()
 
 
+@pytest.mark.verify
 async def test_settings_changed_through_any_node_survive_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

@@ -53,6 +53,7 @@ async def test_dead_letters_survive_queue_auto_delete(plait_broker: PlaitBroker)
         await until_there(failed, COUNT)
 
 
+@pytest.mark.verify
 async def test_dead_letters_survive_subscription_auto_delete(
     plait_broker: PlaitBroker,
 ) -> None:

@@ -270,6 +270,7 @@ def test_blocking_client_supports_delivery_options(plait_broker: PlaitBroker) ->
         assert seen == [b"high", b"low", b"later"]
 
 
+@pytest.mark.verify
 async def test_delivery_options_survive_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

@@ -19,6 +19,7 @@ from plait.client.browse import Browsable
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.virtual_time import in_virtual_time
+from tests.sampling import sampled
 
 JOBS = [b"%02d" % number for number in range(12)]
 KINDS = ("durable", "soft", "shared")
@@ -179,7 +180,7 @@ async def test_a_consumer_that_waits_for_a_batch_gets_all_suspects(plait_broker:
             assert [(await anext(consumer)).value for _ in JOBS] == JOBS
 
 
-@pytest.mark.parametrize("killed", [False, True])
+@pytest.mark.parametrize("killed", sampled([False, True], [True]))
 async def test_broker_restart_does_not_count_as_a_failed_delivery(tmp_path: Path, killed: bool) -> None:
     broker = BrokerProcess(tmp_path)
     with broker:
@@ -194,6 +195,7 @@ async def test_broker_restart_does_not_count_as_a_failed_delivery(tmp_path: Path
             assert await (await Jobs.create(client, "durable")).drain(1) == [(b"held", 2)]
 
 
+@pytest.mark.verify
 async def test_consumers_on_another_node_and_through_a_leader_change(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
@@ -225,7 +227,9 @@ async def test_consumers_on_another_node_and_through_a_leader_change(tmp_path: P
         brokers.kill_all()
 
 
-@pytest.mark.parametrize(("partitions", "count"), [(1, 30), (4, 30), (8, 30), (4, 150)])
+@pytest.mark.parametrize(
+    ("partitions", "count"), [(1, 30), (4, 30), (8, 30), pytest.param(4, 150, marks=pytest.mark.verify)]
+)
 @in_virtual_time
 async def test_messages_that_time_out_in_the_prefetch_buffer_are_not_dead_lettered(
     plait_broker, partitions, count

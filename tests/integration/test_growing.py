@@ -109,6 +109,7 @@ async def test_joined_node_keeps_id_and_data_after_restart(tmp_path: Path) -> No
         await all_have(fleet, "events", 3, [1, 2, 3])
 
 
+@pytest.mark.verify
 async def test_new_topics_are_spread_over_nodes_and_leaders_are_even(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         for number in (1, 2, 3, 4):
@@ -130,6 +131,7 @@ async def test_new_topics_are_spread_over_nodes_and_leaders_are_even(tmp_path: P
         await until(lambda: led() == [2, 2, 2, 2])
 
 
+@pytest.mark.verify
 async def test_replicas_of_a_dead_node_move_to_its_replacement(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         for number in (1, 2, 3):

@@ -79,6 +79,7 @@ def test_http_can_be_disabled(tmp_path: Path) -> None:
             time.sleep(0.01)
 
 
+@pytest.mark.verify
 async def test_a_node_without_a_majority_is_healthy_and_not_ready(brokers: Brokers) -> None:
     brokers.begin(1)
     with anyio.fail_after(READY_LIMIT_S):

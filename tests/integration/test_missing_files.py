@@ -17,6 +17,7 @@ from replication.runtime.real import real_environment
 from replication.storage.store import LOCK, StorageFailed, StorageSettings
 from tests.integration.nodes import batch_of, consume, crashing_node, running_node
 from tests.integration.test_node import read_all
+from tests.sampling import sampled
 
 SETTINGS = NodeSettings(storage=StorageSettings(wal_file_bytes=256 << 10, ballast_bytes=4096))
 VALUES = [(b"%d " % number).ljust(20_000, b"x") for number in range(14)]
@@ -68,7 +69,7 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("stop", ["clean", "kill"])
+@pytest.mark.parametrize("stop", sampled(["clean", "kill"], ["kill"]))
 async def test_damaged_file_is_reported_until_it_is_restored(tmp_path: Path, stop: str, fault: str) -> None:
     await fill(tmp_path / "data", stop)
     reported = set()

@@ -109,6 +109,7 @@ async def test_new_compacted_replica_serves_reads_only_after_catching_up(
         waiting.abandon()
 
 
+@pytest.mark.verify
 async def test_nearest_readers_survive_leader_changes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         _, other = await with_topic(cluster)

@@ -205,6 +205,7 @@ async def test_group_survives_coordinator_failover(tmp_path: Path) -> None:
         assert told.partitions == {"events": [0, 1, 2, 3]}
 
 
+@pytest.mark.verify
 async def test_new_coordinator_expires_silent_members(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))

@@ -15,6 +15,7 @@ from node.partition.actor import Partition
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise
 from tests.integration.nodes import Inbox, batch_of, consume, crashing_node, running_node
+from tests.sampling import sampled
 
 LIVES = 4
 STEPS = 80
@@ -122,7 +123,7 @@ class History:
                 await trio.lowlevel.checkpoint()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0]))
 async def test_queue_guarantees_hold_through_crashes(tmp_path: Path, seed: int) -> None:
     history = History(seed)
     async with crashing_node(tmp_path) as node:
@@ -149,7 +150,7 @@ def is_busy(partition: Partition) -> bool:
     return bool(backlog or admission.waiting or admission.permits_held or partition.state.outbox)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0]))
 async def test_overflow_history_leaks_no_resources(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     overflow = ("refuse", "block", "drop-oldest", "dead-letter")[seed % 4]

@@ -30,6 +30,7 @@ async def node_of(client: plait.Client, number: int) -> dict[str, Any] | None:
     return next((node for node in nodes if node["node"] == number), None)
 
 
+@pytest.mark.verify
 async def test_node_is_drained_restored_and_removed_while_serving(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     command = CommandLine(f"{brokers.native[1]},{brokers.native[2]}")
@@ -53,6 +54,7 @@ async def test_node_is_drained_restored_and_removed_while_serving(brokers: Broke
         assert "node 3 was removed from this cluster" in brokers.log(3).splitlines()[-1]
 
 
+@pytest.mark.verify
 async def test_live_topic_is_resized(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     command = CommandLine(brokers.addresses)

@@ -39,6 +39,7 @@ assert main(["bench"]) == 2
 """
 
 
+@pytest.mark.verify
 def test_broker_on_macos_syncs_fully_and_keeps_messages_after_a_kill(tmp_path):
     variables = other_systems.environment(tmp_path, other_systems.macos) | {"PLAIT_NATVE": "secret-value"}
     with BrokerProcess(tmp_path, ["--log-format", "JSON"], variables) as broker:
@@ -61,6 +62,7 @@ def test_broker_on_macos_syncs_fully_and_keeps_messages_after_a_kill(tmp_path):
         assert [message.value for message in client.queue("jobs").peek().items] == [b"kept"]
 
 
+@pytest.mark.verify
 def test_fixture_on_macos_stops_its_broker_when_pytest_is_killed(tmp_path):
     (tmp_path / "test_crash.py").write_text(CRASH.format(end="os.kill(os.getpid(), signal.SIGKILL)"))
     finished = run_pytest(tmp_path, **other_systems.environment(tmp_path, other_systems.macos))

@@ -17,9 +17,12 @@ from tests.integration.clusters import Cluster, retrying, running_cluster, until
 from tests.integration.disk_pressure import Machines
 from tests.integration.nodes import batch_of
 from tests.integration.test_nearest import address_of
+from tests.sampling import sampled
 
-WHERE = pytest.mark.parametrize("at_leader", [True, False], ids=["at the leader", "at another node"])
+PLACES = ["at the leader", "at another node"]
+WHERE = pytest.mark.parametrize("at_leader", sampled([True, False], [False]), ids=PLACES)
 """Where the producer is connected."""
+WHERE_LEADER_SAMPLED = pytest.mark.parametrize("at_leader", sampled([True, False], [True]), ids=PLACES)
 FULL = {"max_backlog_records": 2}
 SHORT_S = 3.0
 """A deadline that passes while a full queue lets a publish wait."""
@@ -85,7 +88,7 @@ async def goes_on(client: plait.Client) -> None:
 # a queue at its limit
 
 
-@WHERE
+@WHERE_LEADER_SAMPLED
 async def test_reject_policy_fails_publish_at_the_deadline(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, **FULL) as (_, _, client):
         jobs = await client.queue("jobs", create=False)
@@ -126,7 +129,7 @@ async def test_block_policy_delays_publish(tmp_path: Path, at_leader: bool) -> N
         assert await take(jobs, 2) == [b"c", b"d"]
 
 
-@WHERE
+@WHERE_LEADER_SAMPLED
 async def test_block_policy_fails_at_the_deadline_and_stores_nothing(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, overflow="block", **FULL) as (cluster, leader, client):
         jobs = await client.queue("jobs", create=False)
@@ -149,7 +152,7 @@ async def test_drop_oldest_policy_accepts_every_publish(tmp_path: Path, at_leade
         assert await take(jobs, 2) == [b"c", b"d"]
 
 
-@WHERE
+@WHERE_LEADER_SAMPLED
 async def test_dead_letter_policy_accepts_every_publish_and_moves_the_oldest(
     tmp_path: Path, at_leader: bool
 ) -> None:
@@ -217,6 +220,7 @@ async def test_slow_follower_does_not_block_publishes_and_catches_up(tmp_path: P
         await cluster.agreed("jobs")
 
 
+@pytest.mark.verify
 @WHERE
 async def test_stopped_follower_does_not_block_publishes(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader) as (cluster, leader, client):
@@ -235,7 +239,7 @@ async def test_stopped_follower_does_not_block_publishes(tmp_path: Path, at_lead
 # memory
 
 
-@WHERE
+@WHERE_LEADER_SAMPLED
 async def test_leader_memory_pressure_blocks_publishes_until_their_deadline(
     tmp_path: Path, at_leader: bool
 ) -> None:
@@ -256,6 +260,7 @@ async def test_leader_memory_pressure_blocks_publishes_until_their_deadline(
         assert await take(jobs, 1) == [b"c"]
 
 
+@pytest.mark.verify
 async def test_node_under_memory_pressure_forwards_no_publishes(tmp_path: Path) -> None:
     machines = Machines()
     async with producer_of(tmp_path, False, machines) as (cluster, leader, client):

@@ -18,6 +18,7 @@ from tests.integration.clusters import NODES, Cluster, retrying, running_cluster
 from tests.integration.disk_pressure import CRITICAL, FAST_SPACE_CHECKS, LOW, PLENTY, Machines
 from tests.integration.nodes import batch_of, consume
 from tests.integration.test_routing_consumers import arrived
+from tests.sampling import sampled
 
 
 @asynccontextmanager
@@ -43,7 +44,7 @@ async def stored(broker: Broker, name: str, *values: bytes) -> None:
         await broker.publisher.publish(name, 0, batch_of(value), "c").wait()
 
 
-@pytest.mark.parametrize("through_leader", [True, False])
+@pytest.mark.parametrize("through_leader", sampled([True, False], [True]))
 async def test_leader_with_full_disk_transfers_leadership_without_failed_publishes(
     tmp_path: Path, through_leader: bool
 ) -> None:
@@ -62,7 +63,7 @@ async def test_leader_with_full_disk_transfers_leadership_without_failed_publish
         assert inbox.values == [b"%d" % number for number in range(40)]
 
 
-@pytest.mark.parametrize("through_leader", [True, False])
+@pytest.mark.parametrize("through_leader", sampled([True, False], [False]))
 async def test_follower_with_full_disk_does_not_block_publishes(tmp_path: Path, through_leader: bool) -> None:
     machines = Machines()
     async with cluster_of(tmp_path, machines) as cluster:
@@ -77,6 +78,7 @@ async def test_follower_with_full_disk_does_not_block_publishes(tmp_path: Path, 
         await cluster.agreed("jobs")
 
 
+@pytest.mark.verify
 async def test_leadership_returns_when_disk_space_is_freed(tmp_path: Path) -> None:
     machines = Machines()
     async with running_cluster(
@@ -118,7 +120,7 @@ def _leads_single(node: Node) -> bool:
     return bool(partitions) and partitions[0].failure is None
 
 
-@pytest.mark.parametrize("free_bytes", [LOW, CRITICAL])
+@pytest.mark.parametrize("free_bytes", sampled([LOW, CRITICAL], [LOW]))
 async def test_full_disks_on_a_majority_reject_only_publishes_until_space_is_freed(
     tmp_path: Path, free_bytes: int
 ) -> None:
@@ -191,6 +193,7 @@ def fill(folder: Path, left_bytes: int) -> Path:
     return filler
 
 
+@pytest.mark.verify
 async def test_cluster_recovers_from_real_full_disks(disks: Path) -> None:
     async with running_cluster(disks, SMALL) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))

@@ -45,6 +45,7 @@ async def test_shared_subscription_is_throttled(plait_broker: PlaitBroker) -> No
             await assert_throttled(topic, consumer, topic.shared_subscription("billing"))
 
 
+@pytest.mark.verify
 async def test_consumer_on_a_follower_is_throttled(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))

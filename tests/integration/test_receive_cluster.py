@@ -13,6 +13,7 @@ import plait.blocking
 from node.broker import ReceiveOptions
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_cluster_simulated import CLIENT, HOSTS, simulate
+from tests.sampling import sampled
 
 
 def leased(result):
@@ -24,7 +25,7 @@ def leased(result):
     )
 
 
-@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("partitions", sampled([1, 3], [1]))
 def test_retry_through_another_node_and_leader_gets_the_same_leases(partitions):
     async def scenario(world):
         def receive(node, attempt, request_id="request"):
@@ -51,6 +52,7 @@ def test_retry_through_another_node_and_leader_gets_the_same_leases(partitions):
     simulate(1, scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_leader_change_does_not_prolong_the_wait(partitions):
     async def scenario(world):
@@ -106,7 +108,7 @@ async def work_through_faults(partitions, world):
     assert received == Counter(jobs)
 
 
-@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("partitions", sampled([1, 3], [3]))
 @pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.verify) for each in range(1, 12))])
 def test_each_message_is_received_once_despite_lost_connections_and_leaders(seed, partitions):
     simulate(seed, partial(work_through_faults, partitions))

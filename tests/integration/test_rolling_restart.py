@@ -118,7 +118,7 @@ def left(log: str) -> list[int]:
     return [int(found) for found in re.findall(r"leadership handed over .*left=(\d+)", log)]
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 async def test_rolling_restart_under_load_loses_nothing(brokers: Brokers) -> None:
     brokers.python_arguments = ["-c", PLAIT_WITH_LONG_HANDOVER]
     await brokers.start(*NODES)

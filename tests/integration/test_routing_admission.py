@@ -70,6 +70,7 @@ async def test_blocked_publishes_are_dropped_when_their_client_or_node_disconnec
         await until(lambda: admission.waiting == 0)
 
 
+@pytest.mark.verify
 async def test_full_partitions_do_not_exhaust_the_peer_link(tmp_path: Path) -> None:
     """Block more publishes than the peer link allows RPCs in flight."""
     partitions, clients = 17, 8

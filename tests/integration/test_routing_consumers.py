@@ -80,6 +80,7 @@ async def test_remote_consumer_keeps_leases_across_failover(tmp_path: Path) -> N
         assert (await via.broker.admin.describe("jobs").wait()).partitions_detail[0].backlog_records == 0
 
 
+@pytest.mark.verify
 async def test_consuming_continues_through_leader_changes_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))

@@ -13,6 +13,7 @@ import pytest
 
 import plait
 from plait.pytest_plugin import PlaitBroker
+from tests.sampling import sampled
 
 ROOT = Path(__file__).resolve().parents[2]
 GONE_LIMIT_S = 60
@@ -69,7 +70,11 @@ def test_makes(after, plait_broker):
 
 
 @pytest.mark.parametrize(
-    "end", ["os.kill(os.getpid(), signal.SIGKILL)", "os._exit(3)", "raise KeyboardInterrupt", "assert False"]
+    "end",
+    sampled(
+        ["os.kill(os.getpid(), signal.SIGKILL)", "os._exit(3)", "raise KeyboardInterrupt", "assert False"],
+        ["os._exit(3)"],
+    ),
 )
 def test_broker_stops_however_the_test_run_ends(tmp_path: Path, end: str) -> None:
     (tmp_path / "test_crash.py").write_text(CRASH.format(end=end), encoding="utf-8")

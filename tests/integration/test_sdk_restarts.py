@@ -15,6 +15,7 @@ import pytest
 
 import plait
 from tests.integration.clusters import free_port
+from tests.sampling import sampled
 
 ROOT = Path(__file__).resolve().parents[2]
 READY_LIMIT_S = 20.0
@@ -120,7 +121,7 @@ async def test_consumers_and_subscriptions_survive_restart(broker: Broker) -> No
         assert (await queue.backlog()).records == 0
 
 
-@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("how", sampled([signal.SIGTERM, signal.SIGKILL], [signal.SIGKILL]))
 async def test_auto_delete_queue_survives_restart(broker: Broker, how: signal.Signals) -> None:
     await broker.start()
     async with plait.connect(broker.address) as client:

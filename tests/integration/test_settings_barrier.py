@@ -160,6 +160,7 @@ async def _grow_unheard(world: World) -> None:
         assert [message.value for message in await dead.peek()] == [b"one"]
 
 
+@pytest.mark.verify
 def test_queue_expiry_waits_for_dead_letters_of_partitions_unknown_to_the_leader() -> None:
     simulate(0, _grow_unheard)
 

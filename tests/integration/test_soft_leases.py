@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import anyio
+import pytest
 
 import plait
 from plait.pytest_plugin import PlaitBroker
@@ -55,6 +56,7 @@ async def test_messages_on_soft_leases_are_acknowledged_in_transactions_and_clai
         assert await take(results, 1) == [b"one"]
 
 
+@pytest.mark.verify
 async def test_nothing_is_lost_when_the_leader_of_soft_leases_is_killed(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

@@ -93,6 +93,7 @@ async def test_descriptions_name_the_replicas_and_those_that_are_caught_up(tmp_p
             assert (detail.start, detail.end) == (0, 1)
 
 
+@pytest.mark.verify
 async def test_cli_shows_cluster_status(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:

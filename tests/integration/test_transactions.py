@@ -342,6 +342,7 @@ def brokers(tmp_path: Path) -> Iterator[Brokers]:
     brokers.kill_all()
 
 
+@pytest.mark.verify
 async def test_consume_process_produce_is_exactly_once_while_leaders_are_killed(brokers: Brokers) -> None:
     """Every order becomes one invoice and one mail, though each node is killed in turn."""
     await brokers.start(*NODES)

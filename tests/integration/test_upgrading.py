@@ -46,6 +46,7 @@ async def test_partition_feature_waits_until_all_nodes_support_it(
         assert await retrying(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
 
 
+@pytest.mark.verify
 async def test_activated_feature_excludes_older_nodes_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

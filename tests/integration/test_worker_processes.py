@@ -172,7 +172,7 @@ def test_wrong_target_is_explained(target, code, problem, tmp_path, monkeypatch,
     assert problem in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_orders_example():
     finished = subprocess.run(
         [sys.executable, "examples/orders/demo.py"],

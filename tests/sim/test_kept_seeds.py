@@ -43,7 +43,7 @@ KEPT = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sampled(KEPT, ["groups-136", "groups-2598", "queues-634", "fleets-16"]))
+@pytest.mark.parametrize("name", sampled(KEPT, ["groups-2598", "fleets-16"]))
 def test_regression_plan_passes(name: str) -> None:
     plan = Plan.from_json((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
     assert run_any(plan).broken == [], KEPT[name]

@@ -13,7 +13,6 @@ import pytest
 from replication.raft import elections
 from replication.raft.core import RaftCore
 from replication.raft.messages import VoteRequest
-from tests.sampling import sampled
 from tests.sim.cluster.layers import run_any
 from tests.sim.cluster.plan import Plan, draw, shrink
 from tests.sim.cluster.runner import Journal, run_batch
@@ -31,7 +30,10 @@ would_vote = elections._would_vote
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("layer", "seeds"), [("groups", [0, 1, 2]), ("queues", [1])])
+@pytest.mark.parametrize(
+    ("layer", "seeds"),
+    [("groups", [0]), ("queues", [1]), pytest.param("groups", [1, 2], marks=pytest.mark.verify)],
+)
 def test_invariants_hold_and_runs_are_deterministic(layer: str, seeds: list[int]) -> None:
     batch = run_batch(layer, seeds, 1, twice=True, progress=lambda _: None)
     assert batch.broken == {}, f"scripts/simulate --layer {layer} --seed N --shrink tells more"
@@ -96,8 +98,8 @@ def test_votes_for_stale_logs_are_detected_and_the_plan_shrinks(
     is_small_and_told(first_broken("groups", "partition", "kill", "one way", "pause", "lossy", "transfer"))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("layer", sampled(["groups", "brokers", "queues"], ["groups"]))
+@pytest.mark.verify
+@pytest.mark.parametrize("layer", ["groups", "brokers", "queues"])
 def test_seed_prints_a_trace_and_replays_identically(layer: str) -> None:
     first, second = run_any(draw(4, layer), trace=True), run_any(draw(4, layer), trace=True)
     assert list(first.lines) == list(second.lines)

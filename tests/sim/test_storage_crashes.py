@@ -35,7 +35,7 @@ def test_store_invariants_hold_under_faults(kind: str, seed: int) -> None:
     campaign(kind, seed, Tally())
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_short_history_survives_every_crash_point() -> None:
     tally = Tally()
     crash_everywhere(random_history(1000, 20), tally, survivals=list(Survival))

@@ -25,6 +25,7 @@ def test_every_step_of_the_cores_is_legal(layer: str) -> None:
     assert batch.tallies[layer].judged > 300 * len(seeds), "the model has seen them"
 
 
+@pytest.mark.verify
 def test_reference_model_does_not_change_the_run() -> None:
     plan = draw(2)
     judged, other = run_any(plan, validate=True), run_any(plan)

@@ -51,6 +51,7 @@ EXPECTED = {
 """Which rule sees which mistake first."""
 
 
+@pytest.mark.verify
 def test_correct_toy_runs_are_legal_and_make_progress() -> None:
     models = [validate(run(seed), PAPER) for seed in range(SEEDS)]
     groups = [model.group for model in models]

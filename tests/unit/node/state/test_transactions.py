@@ -18,6 +18,7 @@ from plait.wire.batch import BatchBuilder, assigned, read_header
 from plait.wire.errors import BadRequest, TransactionAborted
 from plait.wire.header import transactional
 from replication.machine.interface import Entry
+from tests.sampling import sampled
 from tests.unit.node.memory_log import command_entry
 
 UNTIL_MS = 1_000_000
@@ -171,7 +172,7 @@ def in_pieces(pieces: int, is_queue: bool = True) -> Log:
     return log
 
 
-@pytest.mark.parametrize("is_queue", [True, False])
+@pytest.mark.parametrize("is_queue", sampled([True, False], [True]))
 @pytest.mark.parametrize("committed", [True, False])
 def test_fragmented_transaction_ends_in_steps(is_queue: bool, committed: bool) -> None:
     log, other = in_pieces(60, is_queue), in_pieces(60, is_queue)
