@@ -5,6 +5,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 import plait.blocking
 from plait.bench.harness.broker_process import BrokerProcess
 from tests.integration import other_systems

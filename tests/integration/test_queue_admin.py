@@ -196,7 +196,7 @@ async def test_claim_survives_failover(tmp_path: Path) -> None:
                 with pytest.raises((plait.LeaseLost, plait.OutcomeUnknown)):
                     await held[0].ack()
                 with anyio.fail_after(60):  # an ack waits only 5 s for an election
-                    while await brokers.leader() in (0, leader):
+                    while await brokers.leader() in (0, leader):  # noqa: ASYNC110  # polls other processes
                         await anyio.sleep(0.05)
                 await taken[0].ack()
                 await held[2].ack()
