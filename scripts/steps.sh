@@ -1,6 +1,8 @@
 # Sourced by scripts/lint, scripts/test and scripts/verify: runs named steps, times them and records failures.
 
 venv="${PLAIT_VENV:-.venv}"
+# Many container images set this. Each pytest worker would compile its plugins again.
+unset PYTHONDONTWRITEBYTECODE
 failed=()
 skipped=()
 

@@ -185,6 +185,7 @@ def test_publish_with_delivery_options(plait: CommandLine) -> None:
     assert "from 0 to 9" in plait.run("publish", "asking", "x", "--priority", "12", code=2)
 
 
+@pytest.mark.verify
 def test_dead_letters_that_wait_for_their_queue_are_shown_with_the_reason(plait: CommandLine) -> None:
     flags = ("--message-ttl", "0s", "--expired", "dead-letter", "--dead-letter", "not-yet")
     plait.run("--namespace", "mine", "queue", "create", "gives-up", *flags)

@@ -70,6 +70,7 @@ async def test_leases_of_a_dead_node_last_until_it_restarts(tmp_path: Path) -> N
         assert again.items[0][4] == b"a"
 
 
+@pytest.mark.verify
 async def test_deadlines_survive_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 4_000}))
@@ -135,6 +136,7 @@ async def test_lagging_node_receives_a_snapshot(tmp_path: Path) -> None:
         assert [value.split(b" ")[0] for value in again.values[:4]] == [b"0", b"10", b"20", b"30"]
 
 
+@pytest.mark.verify
 async def test_cluster_recovers_from_full_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 3}))

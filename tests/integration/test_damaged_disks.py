@@ -80,6 +80,7 @@ async def test_corrupt_snapshot_is_repaired_from_replicas(tmp_path: Path) -> Non
         await mended(cluster, rotten_id)
 
 
+@pytest.mark.verify
 async def test_missing_segment_is_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         node_id = await fill(cluster)
@@ -113,6 +114,7 @@ async def test_readers_do_not_see_damage_on_the_leader(tmp_path: Path, kind: str
             assert set(inbox.values) == set(expected)
 
 
+@pytest.mark.verify
 async def test_nearest_read_on_a_damaged_follower_goes_to_the_leader(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         node_id = await fill(cluster)

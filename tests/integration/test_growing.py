@@ -89,6 +89,7 @@ async def test_single_broker_grows_into_a_cluster_with_its_data(tmp_path: Path) 
         await all_have(fleet, "events", 20, [2, 3])
 
 
+@pytest.mark.verify
 async def test_joined_node_keeps_id_and_data_after_restart(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)

@@ -136,6 +136,7 @@ async def test_nearest_readers_survive_leader_changes(tmp_path: Path) -> None:
             assert all_of_it == values, "the end is the leader's, however far this replica is"
 
 
+@pytest.mark.verify
 async def test_producer_connects_to_the_leader_and_follows_changes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)

@@ -177,6 +177,7 @@ async def test_a_claimed_message_keeps_its_group_and_ends_as_a_dead_letter(plait
         assert await take(dead, 1) == [b"a0"]
 
 
+@pytest.mark.verify
 async def test_claim_survives_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

@@ -87,6 +87,7 @@ async def test_large_compressed_record_reaches_every_reader(address: str, codec:
                 assert (await anext(reader)).value == value
 
 
+@pytest.mark.verify
 async def test_record_at_all_limits_survives_a_transaction_and_dead_lettering(address: str) -> None:
     headers = [("h", b"")] * RECORD_HEADERS_MAX
     value = bytes(RECORD_BYTES_MAX - RECORD_HEADERS_MAX * (1 + HEADER_OVERHEAD_BYTES))

@@ -79,6 +79,7 @@ async def test_status_response_is_bounded(tmp_path: Path) -> None:
         assert len(encode_plain(to_builtins(found))) < HEAD_BYTES_MAX // 3
 
 
+@pytest.mark.verify
 async def test_descriptions_name_the_replicas_and_those_that_are_caught_up(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()

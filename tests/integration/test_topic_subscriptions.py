@@ -399,6 +399,7 @@ def test_blocking_client_supports_shared_subscriptions(plait_broker: PlaitBroker
             assert next(subscription).value == b"1"
 
 
+@pytest.mark.verify
 async def test_a_subscription_outlives_its_leader_and_is_served_through_any_node(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

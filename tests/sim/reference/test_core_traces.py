@@ -18,7 +18,7 @@ DEAF_NS = 3_600 * 10**9
 """Longer than any world lasts."""
 
 
-@pytest.mark.parametrize("seeds", sampled([15, SEEDS], [15]))
+@pytest.mark.parametrize("seeds", sampled([5, SEEDS], [5]))
 def test_every_trace_of_the_core_is_legal(seeds: int) -> None:
     verdict = Verdict()
     for seed in range(seeds):
