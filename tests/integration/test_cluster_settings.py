@@ -11,10 +11,10 @@ import anyio
 import pytest
 
 import plait
-from cluster.auth.passwords import hash_password, verify_password
 from cluster.model.definition_commands import Bind, CreateVirtualHost, DeclareExchange, PutUser, SetPermissions
 from node.node import Node
 from plait.wire.errors import Overloaded, SettingInvalid, Unavailable
+from plait.wire.passwords import hash_password
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
@@ -106,7 +106,7 @@ async def test_definitions_are_replicated_and_survive_restart(tmp_path: Path) ->
         assert definitions.to_snapshot() == plain
         kept = definitions.users.get("kim")
         assert kept is not None
-        assert verify_password("open sesame", kept.password)
+        assert kept.password == secret
 
 
 async def test_changes_are_not_proposed_while_a_node_is_older(
