@@ -28,7 +28,7 @@ from cluster.model.commands import (
     RegisterNode,
     ResizeTopic,
 )
-from cluster.model.definition_commands import ChangeClusterSettings
+from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import FEATURES
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -542,6 +542,9 @@ class Node:
 
     def _apply_catalogue_change(self, result: Result | None) -> None:
         self._catalogue_changed(result)
+        if result is None or isinstance(result.command, Definition | AccountCommand):
+            self.broker.access.reconcile()
+            self.metadata.broadcast_commit()  # so that other nodes do not wait for a heartbeat to enforce it
         if result is None:
             self.replicas.apply_settings()
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from plait.wire.errors import OffsetOutOfRange as OffsetOutOfRange
     from plait.wire.errors import OutcomeUnknown as OutcomeUnknown
     from plait.wire.errors import Overloaded as Overloaded
+    from plait.wire.errors import PermissionDenied as PermissionDenied
     from plait.wire.errors import PlaitError as PlaitError
     from plait.wire.errors import ProducerFenced as ProducerFenced
     from plait.wire.errors import RecordTooLarge as RecordTooLarge
@@ -110,6 +111,7 @@ _EXPORTS = {
         "OffsetOutOfRange",
         "OutcomeUnknown",
         "Overloaded",
+        "PermissionDenied",
         "PlaitError",
         "ProducerFenced",
         "RecordTooLarge",

@@ -1,4 +1,4 @@
-"""Storage of users and their RabbitMQ-style permissions per virtual host. Enforcement is up to the gateways.
+"""Storage of users and their permissions per virtual host. node/broker/access enforces them.
 
 Password hashes are secrets and never appear in errors or reprs.
 """
@@ -39,10 +39,10 @@ class User:
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """A user's permissions in a virtual host, as regexes over names. An empty pattern matches nothing."""
+    """A user's permissions in a virtual host, as patterns (see patterns.py). An empty pattern matches nothing."""
 
     configure: str
-    """Names the user may declare, delete and bind."""
+    """Names the user may create, change and delete."""
     write: str
     """Names the user may publish to."""
     read: str

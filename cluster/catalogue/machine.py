@@ -120,6 +120,10 @@ class Catalogue:
     def topic(self, name: str) -> Topic | None:
         return self._topics.get(name)
 
+    def check_create(self, command: CreateTopic) -> None:
+        """Raise the error with which `command` would fail, without applying it."""
+        self._topics.check_create(command)
+
     def topic_by_id(self, topic_id: int) -> Topic | None:
         return self._topics.by_id(topic_id)
 

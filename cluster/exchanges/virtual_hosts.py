@@ -1,4 +1,4 @@
-"""AMQP virtual hosts, each with its own exchanges and permissions.
+"""Registered namespaces (AMQP's virtual hosts), each with its own exchanges and permissions.
 
 A virtual host maps to a namespace, so every protocol sees the same queues: `orders` in the namespace `shop` is the
 queue `shop.orders`. The virtual host "/" has no namespace and always exists.
@@ -32,7 +32,9 @@ class VirtualHosts:
     """The virtual host table. Only the catalogue modifies it."""
 
     def __init__(self) -> None:
-        self._hosts = {ROOT: VirtualHost(ROOT, "")}
+        self._hosts: dict[str, VirtualHost] = {}
+        self._by_namespace: dict[str, VirtualHost] = {}
+        self.restore([])
 
     def all(self) -> list[VirtualHost]:
         """Return all virtual hosts in creation order."""
@@ -40,6 +42,9 @@ class VirtualHosts:
 
     def get(self, name: str) -> VirtualHost | None:
         return self._hosts.get(name)
+
+    def of_namespace(self, namespace: str) -> VirtualHost | None:
+        return self._by_namespace.get(namespace)
 
     def find(self, name: str) -> VirtualHost:
         host = self._hosts.get(name)
@@ -71,7 +76,9 @@ class VirtualHosts:
                 f"virtual host {command.name} was not created: a cluster has at most {VIRTUAL_HOSTS_MAX:,}; "
                 "delete some first"
             )
-        self._hosts[command.name] = VirtualHost(command.name, command.namespace)
+        self._hosts[command.name] = self._by_namespace[command.namespace] = VirtualHost(
+            command.name, command.namespace
+        )
         return True
 
     def check_delete(self, name: str) -> VirtualHost:
@@ -82,7 +89,7 @@ class VirtualHosts:
         return host
 
     def remove(self, name: str) -> None:
-        del self._hosts[name]
+        del self._by_namespace[self._hosts.pop(name).namespace]
 
     def to_snapshot(self) -> list[list[Any]]:
         """Return all virtual hosts except the default one as plain values."""
@@ -92,3 +99,4 @@ class VirtualHosts:
         self._hosts = {ROOT: VirtualHost(ROOT, "")}
         for name, namespace in hosts:
             self._hosts[name] = VirtualHost(name, namespace)
+        self._by_namespace = {host.namespace: host for host in self._hosts.values()}

@@ -103,7 +103,7 @@ class DeleteUser:
 
 @dataclass(frozen=True, slots=True)
 class SetPermissions:
-    """Set a user's permissions in a virtual host, as regular expressions over resource names."""
+    """Set a user's permissions in a virtual host, as patterns (see cluster/auth/patterns.py)."""
 
     host: str
     user: str

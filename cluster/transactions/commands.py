@@ -25,6 +25,8 @@ class BeginTransaction:
     """An unused producer id, taken if the transactional id is new or has exhausted its epochs."""
     timeout_ms: int
     log_time_ms: int
+    user: str = ""
+    """The user who begins it. Encoded only if set, and logins need feature level 6."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +108,8 @@ _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
 def encode_transaction_command(command: TransactionCommand) -> bytes:
     fields = [_NUMBERS[type(command)], *astuple(command)]
+    if isinstance(command, BeginTransaction) and not command.user:
+        fields.pop()
     return bytes((TRANSACTION_COMMAND,)) + cbor2.dumps(fields, canonical=True)
 
 
@@ -116,6 +120,8 @@ def decode_transaction_command(payload: bytes) -> TransactionCommand:
         kind, types = _KINDS[number]
     except (cbor2.CBORError, ValueError, TypeError, KeyError, EOFError) as error:
         raise CommandUnknown(f"invalid transaction command: {payload!r:.100}") from error
+    if kind is BeginTransaction and len(values) > len(types):
+        types = (*types, str)
     if payload[0] != TRANSACTION_COMMAND or tuple(map(type, values)) != types:
         raise CommandUnknown(f"{kind.__name__} with fields {values!r:.100}")
     if kind is JoinTransaction:

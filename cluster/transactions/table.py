@@ -103,6 +103,8 @@ class Transaction:
     """The participating Raft groups. Cleared once all have applied the decision."""
     outcomes: list[Outcome] = field(default_factory=list)
     """Outcomes of earlier transactions, oldest first."""
+    user: str = ""
+    """The user who began it, or "" without a login."""
 
     @property
     def until_ms(self) -> int:
@@ -189,6 +191,7 @@ class TransactionTable:
                 producer_id, epoch = command.producer_id, 0
             created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
             created.outcomes = [*previous.outcomes, outcome][-OUTCOMES_KEPT:]
+        created.user = command.user
         self._by_name[name] = created
         self._by_name.move_to_end(name)
         return ProducerEpoch(created.producer_id, created.epoch)
@@ -311,12 +314,14 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         transaction.reason,
         sorted(transaction.groups),
         [list(outcome) for outcome in transaction.outcomes],
+        *([transaction.user] if transaction.user else []),  # only from feature level 6
     ]
 
 
 def _from_row(*fields: Any) -> Transaction:
-    *plain, groups, outcomes = fields
+    *plain, groups, outcomes = fields[:9]
     transaction = Transaction(*plain[:5])
+    transaction.user = fields[9] if fields[9:] else ""
     transaction.state, transaction.reason = plain[5:]
     transaction.groups = set(groups)
     transaction.outcomes = [Outcome(*outcome) for outcome in outcomes]

@@ -9,7 +9,7 @@ from plait.wire import browse
 
 def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
     query = PeekQuery(
-        session.namespace.qualify(request.subscription),
+        request.subscription,
         request.order,
         request.priority,
         request.offset,
@@ -20,27 +20,23 @@ def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
         request.since_ms,
         request.until_ms,
     )
-    name = session.namespace.qualify(request.name)
-    session.reply(request.correlation, session.broker.reader.peek(name, request.partition, query))
+    session.reply(request.correlation, session.broker.reader.peek(request.name, request.partition, query))
 
 
 def pending(session: Session, request: browse.Pending, _: memoryview) -> None:
     query = PendingQuery(
-        session.namespace.qualify(request.subscription),
+        request.subscription,
         request.offset,
         request.limit,
         request.consumer,
         request.idle_ms,
     )
-    name = session.namespace.qualify(request.name)
-    session.reply(request.correlation, session.broker.reader.pending(name, request.partition, query))
+    session.reply(request.correlation, session.broker.reader.pending(request.name, request.partition, query))
 
 
 def trace(session: Session, request: browse.Trace, _: memoryview) -> None:
-    names = session.namespace
-
-    query = TraceQuery(session.namespace.qualify(request.subscription), request.offset)
-    promise = session.broker.reader.trace(names.qualify(request.name), request.partition, query)
+    query = TraceQuery(request.subscription, request.offset)
+    promise = session.broker.reader.trace(request.name, request.partition, query)
     session.reply(request.correlation, promise)
 
 

@@ -105,8 +105,8 @@ class SessionConsumers:
         options = dict(_options(request.options))
         consumer.probe = options.pop("probe", False)
         promise = session.broker.consumers.attach(
-            session.namespace.qualify(request.name),
-            session.namespace.qualify(request.subscription),
+            request.name,
+            request.subscription,
             ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options),
             consumer.deliver,
             consumer.on_closed,
@@ -191,7 +191,7 @@ class SessionConsumers:
         self.forget(consumer)
         try:
             self._session.write_buffer.append(
-                messages.consumer_gone(consumer.tag, self._session.namespace.error(error))
+                messages.consumer_gone(consumer.tag, self._session.broker.names.error(error))
             )
         except Exception as unexpected:  # as in `deliver`
             self._session.fail(unexpected)

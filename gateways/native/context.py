@@ -8,8 +8,7 @@ from typing import Any, Protocol, TypeVar
 from gateways.common.write_buffer import WriteBuffer
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
-from gateways.native.namespace import Namespace
-from node.broker import Broker
+from node.broker import BrokerSession
 from plait.wire import Buffer
 from replication.runtime.actor import Promise
 
@@ -19,10 +18,9 @@ T = TypeVar("T")
 class SessionContext(Protocol):
     """Shared connection state and the ways to respond. Implemented by `Session`, which documents the members."""
 
-    broker: Broker
+    broker: BrokerSession
     limits: GatewayLimits
     counters: Counters
-    namespace: Namespace
     write_buffer: WriteBuffer
     closing: bool
 

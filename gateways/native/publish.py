@@ -52,12 +52,11 @@ class _ResponseQueue:
 class PublishPipeline:
     """The in-flight publishes of one connection."""
 
-    __slots__ = ("_client", "_publish", "_queues", "_session", "in_flight_bytes", "leader_hints", "pending")
+    __slots__ = ("_client", "_queues", "_session", "in_flight_bytes", "leader_hints", "pending")
 
     def __init__(self, session: SessionContext, client: str) -> None:
         self._session = session
         self._client = client
-        self._publish = session.broker.publisher.publish
         self._queues: dict[tuple[str, int], _ResponseQueue] = {}
         self.in_flight_bytes = 0
         self.pending = 0
@@ -70,7 +69,7 @@ class PublishPipeline:
         if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # FrameReader's are bytes
             batch = memoryview(bytes(batch))
         try:
-            promise = self._publish(name, partition, batch, self._client, wait_ms)
+            promise = self._session.broker.publisher.publish(name, partition, batch, self._client, wait_ms)
         except PlaitError as error:
             promise = rejected(error)  # keeps the response in order
         counters = self._session.counters

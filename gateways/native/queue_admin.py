@@ -13,33 +13,27 @@ def claim(session: Session, request: Claim, _: memoryview) -> None:
 
 
 def purge(session: Session, request: Purge, _: memoryview) -> None:
-    name = session.namespace.qualify(request.name)
 
     def purged(records: int) -> list[Buffer]:
         return messages.ok(request.correlation, {"records": records})
 
-    promise = session.broker.queues.purge(name, request.leased, dict(request.before), request.topic_id)
+    promise = session.broker.queues.purge(request.name, request.leased, dict(request.before), request.topic_id)
     session.reply_with(request.correlation, promise, purged)
 
 
 def redrive(session: Session, request: Redrive, _: memoryview) -> None:
     """Start moving dead letters back to their source queues or a given target, within the client's namespace."""
-    names = session.namespace
+    limit = request.limit or NO_LIMIT
     spec = RedriveSpec(
-        request.token,
-        names.qualify(request.target),
-        names.qualify(request.origin),
-        names.prefix,
-        request.limit or NO_LIMIT,
-        subscription=names.qualify(request.subscription),
+        request.token, request.target, request.origin, limit=limit, subscription=request.subscription
     )
-    promise = session.broker.queues.redrive(names.qualify(request.name), spec)
+    promise = session.broker.queues.redrive(request.name, spec)
     session.reply(request.correlation, promise)
 
 
 def redrives(session: Session, request: Redrives, _: memoryview) -> None:
     """Report the progress of a redrive, optionally stopping it first."""
-    promise = session.broker.queues.redrives(session.namespace.qualify(request.name), request.stop)
+    promise = session.broker.queues.redrives(request.name, request.stop)
     session.reply(request.correlation, promise)
 
 

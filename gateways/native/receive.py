@@ -20,13 +20,12 @@ def receive(session: Session, request: Receive, _: memoryview) -> None:
         session.counters.records_delivered += sum(each.run.count for runs in value.runs.values() for each in runs)
         return received(request.correlation, session.broker.cluster_id, value.topic_id, value.runs)
 
-    qualify = session.namespace.qualify
-    promise = session.broker.receiver.receive(qualify(request.name), qualify(request.subscription), options)
+    promise = session.broker.receiver.receive(request.name, request.subscription, options)
     session.reply_with(request.correlation, promise, encode, long_poll=True)
 
 
 def cancel(session: Session, request: CancelReceive, _: memoryview) -> None:
-    promise = session.broker.receiver.cancel(session.namespace.qualify(request.name), request.request_id)
+    promise = session.broker.receiver.cancel(request.name, request.request_id)
     session.reply_empty(request.correlation, promise)
 
 
@@ -36,8 +35,8 @@ def settle(session: Session, request: SettleReceived, _: memoryview) -> None:
 
     session.counters.settles += 1
     promise = session.broker.receiver.settle(
-        session.namespace.qualify(request.name),
-        session.namespace.qualify(request.subscription),
+        request.name,
+        request.subscription,
         (request.cluster_id, request.topic_id),
         request.partition,
         request.action,

@@ -1,13 +1,13 @@
 """Request handlers of the native protocol, and the dispatch table.
 
-A handler adds the namespace prefix to names, calls the broker facade and encodes the result.
+A handler calls the client's `BrokerSession`, which resolves names and checks permissions, and encodes the result.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from gateways.native import browse, receive, transactions
+from gateways.native import browse, permissions, receive, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.auth import USER_HANDLERS, login_handlers
 from gateways.native.fetch import Fetch
@@ -20,7 +20,7 @@ from plait.wire.dead_letters import FEATURE_ERROR
 from plait.wire.errors import UnsupportedVersion
 from plait.wire.filters import filter_from
 from plait.wire.kinds import FEATURE_RECEIVE, FEATURE_SEEN
-from plait.wire.pinning import FEATURE_PINNED, parse_pinned
+from plait.wire.pinning import FEATURE_PINNED
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
 from replication.runtime.actor import Promise
 
@@ -35,7 +35,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
         )
     session.establish(request.namespace)
     session.publishing.leader_hints = request.options.get(messages.OPTION_LEADERS) is True
-    broker = session.broker
+    broker = session.node
     limits = {
         "max_frame_bytes": session.max_frame_bytes,
         "max_record_bytes": broker.limits.max_record_bytes,
@@ -67,28 +67,26 @@ def ping(session: Session, request: messages.Ping, _: memoryview) -> None:
 
 
 def create(session: Session, request: messages.Create, _: memoryview) -> None:
-    names, settings = session.namespace, request.settings
+    settings = request.settings
     if settings.get("exclusive") is True:
         settings = {**settings, "exclusive": session.register_owner()}
-    promise = session.broker.admin.create(
-        request.kind, names.qualify(request.name), names.qualify_settings(settings)
-    )
+    promise = session.broker.admin.create(request.kind, request.name, settings)
     session.reply(request.correlation, promise)
 
 
 def describe(session: Session, request: messages.Describe, _: memoryview) -> None:
-    promise = session.broker.admin.describe(session.namespace.qualify(request.name), request.known)
+    promise = session.broker.admin.describe(request.name, request.known)
     session.reply(request.correlation, promise)
 
 
 def delete(session: Session, request: messages.Delete, _: memoryview) -> None:
-    promise = session.broker.admin.delete(session.namespace.qualify(request.name), request.topic_id)
+    promise = session.broker.admin.delete(request.name, request.topic_id)
     session.reply_empty(request.correlation, promise)
 
 
 def list_names(session: Session, request: messages.ListNames, _: memoryview) -> None:
     """Describe all topics or queues that the client can see."""
-    session.reply_visible(request.correlation, session.broker.admin.names(request.kind))
+    session.reply(request.correlation, session.broker.admin.names(request.kind))
 
 
 def cluster_status(session: Session, request: messages.ClusterStatus, _: memoryview) -> None:
@@ -99,14 +97,12 @@ def cluster_status(session: Session, request: messages.ClusterStatus, _: memoryv
 
 def resize(session: Session, request: messages.Resize, _: memoryview) -> None:
     """Add partitions to a topic or queue, or change its replication factor."""
-    name = session.namespace.qualify(request.name)
-    promise = session.broker.admin.resize(name, request.partitions, request.replicas)
+    promise = session.broker.admin.resize(request.name, request.partitions, request.replicas)
     session.reply(request.correlation, promise)
 
 
 def change(session: Session, request: messages.Change, _: memoryview) -> None:
-    names = session.namespace
-    promise = session.broker.admin.change(names.qualify(request.name), names.qualify_settings(request.settings))
+    promise = session.broker.admin.change(request.name, request.settings)
     session.reply(request.correlation, promise)
 
 
@@ -127,9 +123,7 @@ def change_cluster_settings(session: Session, request: messages.ChangeClusterSet
 
 
 def subscriptions(session: Session, request: messages.Subscriptions, _: memoryview) -> None:
-    names = session.namespace
-
-    session.reply(request.correlation, session.broker.admin.subscriptions(names.qualify(request.name)))
+    session.reply(request.correlation, session.broker.admin.subscriptions(request.name))
 
 
 def new_producer(session: Session, request: messages.NewProducer, _: memoryview) -> None:
@@ -141,8 +135,7 @@ def new_producer(session: Session, request: messages.NewProducer, _: memoryview)
 
 
 def publish(session: Session, request: messages.Publish, batch: memoryview) -> None:
-    name = session.namespace.qualify(request.name)
-    session.publishing.publish(request.correlation, name, request.partition, batch, request.wait_ms)
+    session.publishing.publish(request.correlation, request.name, request.partition, batch, request.wait_ms)
 
 
 def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryview) -> None:
@@ -151,16 +144,17 @@ def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryvi
     session.check_long_poll("fetch")
     limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
     wait_ms = min(request.wait_ms, limits.fetch_wait_ms_max)
-    name = session.namespace.qualify(request.name)
 
     def read_batches(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
-        return session.broker.reader.fetch(name, request.partition, offset, max_bytes, wait_ms, request.nearest)
+        return session.broker.reader.fetch(
+            request.name, request.partition, offset, max_bytes, wait_ms, request.nearest
+        )
 
     fetch_from = Fetch(session.fetch_budget, read_batches, limit_bytes)
     if isinstance(request, FetchMatching):
         record_filter = filter_from(request.filter)
         promise = session.broker.subscriptions.fetch(
-            fetch_from, record_filter, request.offset, limit_bytes, wait_ms
+            request.name, fetch_from, record_filter, request.offset, limit_bytes, wait_ms
         )
     else:
         promise = fetch_from(request.offset, wait_ms)
@@ -171,8 +165,8 @@ def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryvi
         batches, next_offset = within(value.batches, value.next_offset, capacity_bytes)
         session.counters.records_fetched += max(0, next_offset - request.offset)
         fields = [value.start_offset, value.end_offset, next_offset]
-        if (pinned := parse_pinned(name)) is not None:
-            fields.append(session.broker.reader.partition_count(pinned.topic_id))
+        if (partitions := session.broker.reader.partition_count(request.name)) is not None:
+            fields.append(partitions)
         return messages.ok(request.correlation, *fields, payload=batches)
 
     session.reply_with(request.correlation, promise, fetched, long_poll=True)
@@ -193,16 +187,15 @@ def locate(session: Session, request: messages.Locate, _: memoryview) -> None:
     def located(value: Located) -> list[Buffer]:
         return messages.ok(request.correlation, value.offset, value.start, value.end)
 
-    name = session.namespace.qualify(request.name)
     session.reply_with(
-        request.correlation, session.broker.reader.locate(name, request.partition, request.at), located
+        request.correlation, session.broker.reader.locate(request.name, request.partition, request.at), located
     )
 
 
 def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
-    name = session.namespace.qualify(request.name)
-    subscription = session.namespace.qualify(request.subscription)
-    promise = session.broker.offsets.commit(subscription, name, list(request.positions), request.sought)
+    promise = session.broker.offsets.commit(
+        request.subscription, request.name, list(request.positions), request.sought
+    )
     session.reply_empty(request.correlation, promise)
 
 
@@ -211,10 +204,9 @@ def committed(session: Session, request: messages.Committed, _: memoryview) -> N
     def found(positions: list[tuple[int, int]]) -> list[Buffer]:
         return messages.ok(request.correlation, [list(position) for position in positions])
 
-    name = session.namespace.qualify(request.name)
     session.reply_with(
         request.correlation,
-        session.broker.offsets.committed(session.namespace.qualify(request.subscription), name),
+        session.broker.offsets.committed(request.subscription, request.name),
         found,
     )
 
@@ -239,43 +231,40 @@ def cancel(session: Session, request: messages.Cancel, _: memoryview) -> None:
 
 
 def join(session: Session, request: messages.Join, _: memoryview) -> None:
-    names = session.namespace
     promise = session.broker.groups.join(
-        names.qualify(request.subscription),
+        request.subscription,
         request.member,
         request.client,
-        [names.qualify(name) for name in request.topics],
+        list(request.topics),
         request.session_ms,
     )
-    session.reply_with(request.correlation, promise, _assignment_encoder(session, request.correlation))
+    session.reply_with(request.correlation, promise, _assignment_encoder(request.correlation))
 
 
 def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> None:
     """Renew a group member's session and reply with its assignment. Raises LimitReached."""
     session.check_long_poll("heartbeat")
     promise = session.broker.groups.heartbeat(
-        session.namespace.qualify(request.subscription),
+        request.subscription,
         request.member,
         request.acknowledged,
         request.known,
         request.wait_ms,
     )
-    session.reply_with(
-        request.correlation, promise, _assignment_encoder(session, request.correlation), long_poll=True
-    )
+    session.reply_with(request.correlation, promise, _assignment_encoder(request.correlation), long_poll=True)
 
 
 def leave(session: Session, request: messages.Leave, _: memoryview) -> None:
-    promise = session.broker.groups.leave(session.namespace.qualify(request.subscription), request.member)
+    promise = session.broker.groups.leave(request.subscription, request.member)
     session.reply_empty(request.correlation, promise)
 
 
 def member_commit(session: Session, request: messages.MemberCommit, _: memoryview) -> None:
     promise = session.broker.groups.commit(
-        session.namespace.qualify(request.subscription),
+        request.subscription,
         request.member,
         request.generation,
-        session.namespace.qualify(request.name),
+        request.name,
         list(request.positions),
         request.sought,
     )
@@ -283,21 +272,17 @@ def member_commit(session: Session, request: messages.MemberCommit, _: memoryvie
 
 
 def groups(session: Session, request: messages.Groups, _: memoryview) -> None:
-    session.reply_visible(request.correlation, session.broker.groups.names())
+    session.reply(request.correlation, session.broker.groups.names())
 
 
 def describe_group(session: Session, request: messages.DescribeGroup, _: memoryview) -> None:
-    names = session.namespace
-
-    promise = session.broker.groups.describe(names.qualify(request.subscription))
+    promise = session.broker.groups.describe(request.subscription)
     session.reply(request.correlation, promise)
 
 
-def _assignment_encoder(session: Session, correlation: int) -> Callable[[GroupAssignment], list[Buffer]]:
+def _assignment_encoder(correlation: int) -> Callable[[GroupAssignment], list[Buffer]]:
     def encode(assigned: GroupAssignment) -> list[Buffer]:
-        short = session.namespace.unqualify
-        shares = {short(name): numbers for name, numbers in assigned.partitions.items()}
-        return messages.ok(correlation, assigned.generation, shares)
+        return messages.ok(correlation, assigned.generation, assigned.partitions)
 
     return encode
 
@@ -334,6 +319,7 @@ HANDLERS: dict[int, Handler] = {
     messages.GROUPS: groups,
     messages.DESCRIBE_GROUP: describe_group,
     **browse.HANDLERS,
+    **permissions.HANDLERS,
     **receive.HANDLERS,
     **transactions.HANDLERS,
     messages.CHANGE: change,

@@ -16,10 +16,9 @@ from gateways.native.consume import SessionConsumers
 from gateways.native.counters import Counters
 from gateways.native.fetch import FetchBudget
 from gateways.native.limits import FRAME_BYTES_MARGIN, LOGIN_BYTES_MAX, GatewayLimits
-from gateways.native.namespace import Namespace
 from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
-from node.broker import LEASE_MS_MAX, Broker, GroupSummary, TopicInfo, TransactionInfo
+from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.frames import FrameReader
@@ -27,7 +26,6 @@ from plait.wire.users import AUTHENTICATE
 from replication.runtime.actor import Promise
 
 T = TypeVar("T")
-Named = TypeVar("Named", bound=TopicInfo | GroupSummary | TransactionInfo)
 Handler = Callable[["Session", Any, memoryview], None]
 
 
@@ -58,7 +56,7 @@ class Session:
         "login",
         "long_polls",
         "max_frame_bytes",
-        "namespace",
+        "node",
         "publishing",
         "reading_paused",
         "throttle_ms",
@@ -75,11 +73,12 @@ class Session:
         driver: Driver,
         handlers: Mapping[int, Handler],
     ) -> None:
-        self.broker = broker
+        self.node = broker
+        """For the handshake and the connection's lifecycle. Requests use `broker`, which checks permissions."""
+        self.broker = broker.session(ANONYMOUS, "", qualified_names=True)
         self.limits = limits
         self.counters = counters
         self.max_frame_bytes = broker.limits.max_batch_bytes + FRAME_BYTES_MARGIN
-        self.namespace = Namespace("")
         self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked)
         self.hello: messages.Hello | None = None
         """The HELLO to answer once the client has logged in."""
@@ -175,7 +174,7 @@ class Session:
         if self.closing:
             return
         self.counters.count_error(error.code)
-        self.write_buffer.append(connection_error(self.namespace.error(error)))
+        self.write_buffer.append(connection_error(self.broker.names.error(error)))
         self.closing = True
         self.consumers.detach_all(excused=isinstance(error, Unavailable))
         self.close()
@@ -192,7 +191,8 @@ class Session:
         if self.publishing.pending:
             self.broker.publisher.client_gone(self.client)
         if self._has_queues:
-            self.broker.exclusives.end(self.client)
+            self.node.exclusives.end(self.client)
+        self.broker.close()
         self.publishing.abandon()
         self.consumers.detach_all()
         pending, self._pending = self._pending, {}
@@ -203,7 +203,9 @@ class Session:
 
     def establish(self, namespace: str) -> None:
         """Complete the handshake. Raises NameInvalid."""
-        self.namespace = Namespace(namespace)
+        opened = self.node.session(self.login.principal, namespace, qualified_names=True)
+        self.broker.close()
+        self.broker = opened
         self.established = True
 
     def cover_lease(self, lease_ms: int) -> None:
@@ -213,22 +215,11 @@ class Session:
 
     def reply(self, correlation: int, promise: Promise[Any]) -> None:
         """Send the promise's result when it is done."""
-        self.reply_with(
-            correlation, promise, lambda result: messages.ok(correlation, to_wire(result, self.namespace))
-        )
+        self.reply_with(correlation, promise, lambda result: messages.ok(correlation, to_wire(result)))
 
     def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
         """Send an OK without fields when the promise resolves."""
         self.reply_with(correlation, promise, lambda _: messages.ok(correlation))
-
-    def reply_visible(self, correlation: int, promise: Promise[list[Named]]) -> None:
-        """Send the items of a listing that are in the client's namespace."""
-
-        def encode(items: list[Named]) -> list[Buffer]:
-            visible = [each for each in items if self.namespace.has(each.name)]
-            return messages.ok(correlation, to_wire(visible, self.namespace))
-
-        self.reply_with(correlation, promise, encode)
 
     def reply_with(
         self,
@@ -275,7 +266,7 @@ class Session:
             self._driver.on_internal_error(error)
             error = InternalError("the broker failed on this request; its log has the details")
         self.counters.count_error(error.code)
-        self.write_buffer.append(messages.failed(correlation, self.namespace.error(error)))
+        self.write_buffer.append(messages.failed(correlation, self.broker.names.error(error)))
 
     def on_replied(self) -> None:
         """Resume reading, or complete a graceful shutdown, if the response just sent allows it."""
@@ -297,7 +288,7 @@ class Session:
     def register_owner(self) -> str:
         """Register the connection as an owner of exclusive queues, and return its cluster-wide id."""
         self._has_queues = True
-        return self.broker.exclusives.begin(self.client)
+        return self.node.exclusives.begin(self.client)
 
     def _process_requests(self) -> None:
         limits = self.limits

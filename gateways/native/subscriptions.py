@@ -9,38 +9,27 @@ from plait.wire import Buffer, messages, subscribing
 
 def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -> None:
     """Create a shared subscription unless it exists."""
-    names = session.namespace
-
-    promise = session.broker.subscriptions.subscribe(
-        names.qualify(request.name), names.qualify(request.subscription), names.qualify_settings(request.settings)
-    )
+    promise = session.broker.subscriptions.subscribe(request.name, request.subscription, request.settings)
     session.reply(request.correlation, promise)
 
 
 def change(session: Session, request: subscribing.ChangeSubscription, _: memoryview) -> None:
-    names = session.namespace
-    promise = session.broker.subscriptions.change(
-        names.qualify(request.name), names.qualify(request.subscription), names.qualify_settings(request.settings)
-    )
+    promise = session.broker.subscriptions.change(request.name, request.subscription, request.settings)
     session.reply(request.correlation, promise)
 
 
 def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryview) -> None:
-    names = session.namespace
-    name, subscription = names.qualify(request.name), names.qualify(request.subscription)
-    promise = session.broker.subscriptions.unsubscribe(name, subscription, request.shared)
+    promise = session.broker.subscriptions.unsubscribe(request.name, request.subscription, request.shared)
     session.reply_empty(request.correlation, promise)
 
 
 def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
-    names = session.namespace
-
     def encode(positions: list[tuple[int, int]]) -> list[Buffer]:
         return messages.ok(request.correlation, [list(position) for position in positions])
 
     promise = session.broker.subscriptions.seek(
-        names.qualify(request.name),
-        names.qualify(request.subscription),
+        request.name,
+        request.subscription,
         request.shared,
         request.partition,
         request.at,
@@ -52,14 +41,13 @@ def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
 def position(session: Session, request: subscribing.Position, _: memoryview) -> None:
     """Reply with a subscription's committed offsets, optionally waiting for a seek first. Raises LimitReached."""
     session.check_long_poll("ask")
-    names = session.namespace
 
     def encode(found: Position) -> list[Buffer]:
         return messages.ok(request.correlation, found.seek_epoch, [list(each) for each in found.offsets])
 
     promise = session.broker.subscriptions.position(
-        names.qualify(request.name),
-        names.qualify(request.subscription),
+        request.name,
+        request.subscription,
         request.known,
         min(request.wait_ms, session.limits.fetch_wait_ms_max),
     )

@@ -1,4 +1,4 @@
-"""Handlers for transaction requests. Transactional ids are namespaced like other names."""
+"""Handlers for transaction requests."""
 
 from __future__ import annotations
 
@@ -30,17 +30,15 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
     def begun(value: ProducerEpoch) -> list[Buffer]:
         return messages.ok(request.correlation, *value)
 
-    name = session.namespace.qualify(request.transaction)
-    promise = session.broker.transactions.begin(name, request.timeout_ms)
+    promise = session.broker.transactions.begin(request.transaction, request.timeout_ms)
     promise.then(track)
     session.reply_with(request.correlation, promise, begun)
 
 
 def join(session: Session, request: transactions.JoinTransaction, _: memoryview) -> None:
     """Add partitions to a transaction."""
-    full = session.namespace.qualify
-    partitions = [(full(name), number) for name, numbers in request.partitions.items() for number in numbers]
-    promise = session.broker.transactions.join(_key(session, request), partitions)
+    partitions = [(name, number) for name, numbers in request.partitions.items() for number in numbers]
+    promise = session.broker.transactions.join(_key(request), partitions)
     session.reply_empty(request.correlation, promise)
 
 
@@ -50,23 +48,22 @@ def acknowledge(session: Session, request: transactions.TakeInTransaction, _: me
         return messages.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
 
     promise = session.broker.transactions.acknowledge(
-        _key(session, request),
-        session.namespace.qualify(request.name),
+        _key(request),
+        request.name,
         request.partition,
-        session.namespace.qualify(request.subscription),
+        request.subscription,
         request.ranges,
     )
     session.reply_with(request.correlation, promise, settled)
 
 
 def commit(session: Session, request: transactions.CommitInTransaction, _: memoryview) -> None:
-    full = session.namespace.qualify
     promise = session.broker.transactions.commit(
-        _key(session, request),
-        full(request.subscription),
+        _key(request),
+        request.subscription,
         request.member,
         request.generation,
-        full(request.name),
+        request.name,
         list(request.positions),
         request.sought,
     )
@@ -80,25 +77,25 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
 
     if session.transactions.get(request.transaction) == (request.producer_id, request.epoch):
         del session.transactions[request.transaction]
-    promise = session.broker.transactions.end(_key(session, request), request.committed)
+    promise = session.broker.transactions.end(_key(request), request.committed)
     session.reply_with(request.correlation, promise, decided)
 
 
 def names(session: Session, request: transactions.Transactions, _: memoryview) -> None:
     """List the unfinished transactions in the client's namespace."""
 
-    session.reply_visible(request.correlation, session.broker.transactions.names())
+    session.reply(request.correlation, session.broker.transactions.names())
 
 
 def describe(session: Session, request: transactions.DescribeTransaction, _: memoryview) -> None:
     """Describe the most recent transaction with the requested transactional id."""
 
-    promise = session.broker.transactions.describe(session.namespace.qualify(request.transaction))
+    promise = session.broker.transactions.describe(request.transaction)
     session.reply(request.correlation, promise)
 
 
-def _key(session: Session, request: Any) -> TransactionKey:
-    return TransactionKey(session.namespace.qualify(request.transaction), request.producer_id, request.epoch)
+def _key(request: Any) -> TransactionKey:
+    return TransactionKey(request.transaction, request.producer_id, request.epoch)
 
 
 HANDLERS: dict[int, Handler] = {

@@ -1,7 +1,10 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
+from cluster.auth.principal import ANONYMOUS
 from cluster.model.topic_settings import LEASE_MS_MAX
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
+from node.broker.access.permissions import Grant
+from node.broker.access.session import BrokerSession
 from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
@@ -40,15 +43,18 @@ from node.partition.publish import Published
 from node.state.redrive import NO_LIMIT, RedriveSpec
 
 __all__ = [
+    "ANONYMOUS",
     "FENCED",
     "LEASE_MS_MAX",
     "NO_LIMIT",
     "Attachment",
     "Broker",
+    "BrokerSession",
     "ClusterStatus",
     "ConsumerOptions",
     "Decision",
     "Fetched",
+    "Grant",
     "GroupAssignment",
     "GroupInfo",
     "GroupMember",

@@ -87,6 +87,10 @@ class Attachment:
         self._paused = True
         self._proxies: list[ConsumerProxy] = []  # indexed by partition
 
+    @property
+    def closed(self) -> bool:
+        return self._closed
+
     def close(self, error: PlaitError) -> None:
         """Detach from all partitions because of `error`, and notify the gateway once."""
         if not self._closed:

@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TypeVar
+
+from cluster.auth.principal import Principal
+from node.broker.access.control import AccessControl
+from node.broker.access.permissions import PermissionAdmin
+from node.broker.access.session import BrokerSession
 from node.broker.admin import TopicAdmin
 from node.broker.auth import Authenticator
 from node.broker.cluster_admin import ClusterAdmin
@@ -14,6 +21,7 @@ from node.broker.publisher import Publisher
 from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.receiver import Receiver
+from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.transactions import BrokerTransactions
@@ -26,14 +34,17 @@ from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
 from plait.wire.batch import BatchLimits
+from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+
+T = TypeVar("T")
 
 
 class Broker:
     """The broker's operations, grouped by responsibility.
 
     Any task of the node may call them. Requests are routed to the leader, on this node or another. They return
-    promises, which reject with PlaitError.
+    promises, which reject with PlaitError. They check no permissions: a gateway serves clients through `session`.
     """
 
     def __init__(
@@ -55,6 +66,10 @@ class Broker:
         self.cluster_id = metadata.cluster_id
         self.node_id = metadata.node_id
         self.incarnation = metadata.incarnation
+        self.tasks = tasks
+        self._metadata = metadata
+        self.access = AccessControl(metadata.catalogue, clock, lambda: self.auth.required)
+        self.permissions = PermissionAdmin(metadata, tasks)
         self.exclusives = exclusives
         self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
         self.admin = TopicAdmin(
@@ -73,3 +88,19 @@ class Broker:
         self.offsets = CommittedOffsets(metadata, resolver, rpc, tasks)
         self.groups = ConsumerGroups(metadata, resolver, rpc, tasks)
         self.transactions = BrokerTransactions(metadata, resolver, rpc, tasks)
+
+    def session(self, principal: Principal, namespace: str, *, qualified_names: bool = False) -> BrokerSession:
+        """Open a client's session. Raises NameInvalid.
+
+        With `qualified_names`, "shop.orders" in the default namespace means "orders" in the namespace "shop".
+        """
+        return BrokerSession(self, principal, namespace, qualified_names)
+
+    def when_current(self, request: Callable[[], Promise[T]]) -> Promise[T]:
+        """Call `request` once the local catalogue is up to date."""
+
+        async def run() -> T:
+            await self._metadata.read_barrier()
+            return await request().wait()
+
+        return spawn_request(self.tasks, "authorize", run())

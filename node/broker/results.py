@@ -186,6 +186,7 @@ class TransactionInfo:
     timeout_ms: int
     why: str
     partitions: list[TopicPartition]
+    user: str | UnsetType = UNSET
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,13 +57,13 @@ class BrokerTransactions:
         self._rpc = rpc
         self._tasks = tasks
 
-    def begin(self, name: str, timeout_ms: int) -> Promise[ProducerEpoch]:
+    def begin(self, name: str, timeout_ms: int, user: str = "") -> Promise[ProducerEpoch]:
         """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
 
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
         is ending.
         """
-        return spawn_request(self._tasks, "begin", self._begin(name, timeout_ms))
+        return spawn_request(self._tasks, "begin", self._begin(name, timeout_ms, user))
 
     def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> Promise[None]:
         """Add (name, partition) pairs to a transaction. Required before it publishes or acknowledges there.
@@ -119,7 +119,7 @@ class BrokerTransactions:
         """Describe the latest transaction with this id. Rejects with NotFound."""
         return spawn_request(self._tasks, "transaction", self._describe(name))
 
-    async def _begin(self, name: str, timeout_ms: int) -> ProducerEpoch:
+    async def _begin(self, name: str, timeout_ms: int, user: str) -> ProducerEpoch:
         check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         check_transaction_name(name)
         if not TRANSACTION_MS_MIN <= timeout_ms <= TRANSACTION_MS_MAX:
@@ -129,7 +129,7 @@ class BrokerTransactions:
             )
         producer_id, _ = await self._metadata.new_producer()
         return await self._rpc.call(
-            self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms)
+            self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms, user)
         ).wait()
 
     async def _join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:

@@ -72,7 +72,7 @@ class TransactionCoordinator(Actor):
 
     # Requests
 
-    def begin(self, name: str, producer_id: int, timeout_ms: int) -> Promise[ProducerEpoch]:
+    def begin(self, name: str, producer_id: int, timeout_ms: int, user: str = "") -> Promise[ProducerEpoch]:
         """Begin a transaction, fencing any open one with the same id. See BeginTransaction for `producer_id`.
 
         Fails with Overloaded while the previous transaction is still finishing.
@@ -93,7 +93,7 @@ class TransactionCoordinator(Actor):
             else:
                 promise.resolve(done.value)
 
-        self._submit(BeginTransaction(name, producer_id, timeout_ms, self._wall_ms())).then(begun)
+        self._submit(BeginTransaction(name, producer_id, timeout_ms, self._wall_ms(), user)).then(begun)
         return promise
 
     def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
@@ -282,4 +282,5 @@ def _describe(name: str, transaction: Transaction) -> dict[str, Any]:
         "timeout_ms": transaction.timeout_ms,
         "why": transaction.reason,
         "groups": sorted(transaction.groups),
+        **({"user": transaction.user} if transaction.user else {}),
     }

@@ -29,9 +29,14 @@ class BeginTransactionRpc(CoordinatorRpc[ProducerEpoch]):
     name: str
     producer_id: int
     timeout_ms: int
+    user: str = ""
 
     def execute(self, coordinator: Coordinator) -> Promise[ProducerEpoch]:
-        return coordinator.transactions.begin(self.name, self.producer_id, self.timeout_ms)
+        return coordinator.transactions.begin(self.name, self.producer_id, self.timeout_ms, self.user)
+
+    def fields(self) -> list[Any]:
+        """Omit an empty `user`, as nodes below feature level 6 expect."""
+        return [self.name, self.producer_id, self.timeout_ms, *([self.user] if self.user else [])]
 
     @staticmethod
     def decode_response(fields: list[Any], payload: memoryview) -> ProducerEpoch:

@@ -36,6 +36,11 @@ class Client(Wrapped[source.Client]):
     users = call(source.Client.users)
     change_password = call(source.Client.change_password)
     delete_user = call(source.Client.delete_user)
+    grant = call(source.Client.grant)
+    revoke = call(source.Client.revoke)
+    create_namespace = call(source.Client.create_namespace)
+    namespaces = call(source.Client.namespaces)
+    delete_namespace = call(source.Client.delete_namespace)
 
     @property
     def user(self) -> str:

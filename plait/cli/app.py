@@ -39,6 +39,7 @@ def build() -> App:
         "plait.cli.commands.subscription:app", name="subscription", help="Manage the subscriptions of a topic."
     )
     app.command("plait.cli.commands.user:app", name="user", help="Manage users and their permissions.")
+    app.command("plait.cli.commands.namespace:app", name="namespace", help="Manage namespaces.")
     app.command("plait.cli.commands.group:app", name="group", help="List and describe consumer groups.")
     app.command(
         "plait.cli.commands.transaction:app", name="transaction", help="List, describe and abort transactions."

@@ -29,6 +29,7 @@ from plait.client.exits import is_orderly
 from plait.client.future import Future
 from plait.client.leaders import LeaderPool
 from plait.client.login import find_login
+from plait.client.permissions import Patterns, change_permissions
 from plait.client.queue import Backlog as Backlog
 from plait.client.queue import Queue as Queue
 from plait.client.queue_admin import delete
@@ -55,6 +56,13 @@ from plait.wire.messages import (
     Listed,
     ListNames,
     Resize,
+)
+from plait.wire.permissions import (
+    CreateNamespace,
+    DeleteNamespace,
+    GrantPermissions,
+    ListNamespaces,
+    RevokePermissions,
 )
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
 from plait.wire.users import DeleteUser, ListUsers
@@ -174,7 +182,7 @@ class Client:
         await create_user(self._connection, name, password, administrator)
 
     async def users(self) -> Sequence[dict[str, Any]]:
-        """List the users, each with `name` and `administrator`."""
+        """List the users, each with `name`, `administrator` and `permissions`."""
         return (await self._connection.request(lambda: ListUsers(0), Listed)).items
 
     async def change_password(self, password: str, *, user: str | None = None) -> None:
@@ -187,6 +195,57 @@ class Client:
     async def delete_user(self, name: str) -> None:
         """Delete a user and close its connections. Raises NotFound, or InUse for the last administrator."""
         await self._connection.request(lambda: DeleteUser(0, name), Empty, idempotent=False)
+
+    async def grant(
+        self,
+        user: str,
+        *,
+        read: Patterns = (),
+        write: Patterns = (),
+        configure: Patterns = (),
+        namespace: str | None = None,
+    ) -> Sequence[dict[str, Any]]:
+        """Add permissions in `namespace`, by default this client's, and return all of the user's permissions.
+
+        A pattern matches whole names: a glob, or "re:" and a regular expression. Raises NotFound, BadRequest, or
+        InUse if the namespace is new and would adopt existing queues (see `create_namespace`).
+        """
+        return await change_permissions(
+            self._connection, GrantPermissions, user, namespace, read, write, configure
+        )
+
+    async def revoke(
+        self,
+        user: str,
+        *,
+        read: Patterns = (),
+        write: Patterns = (),
+        configure: Patterns = (),
+        namespace: str | None = None,
+    ) -> Sequence[dict[str, Any]]:
+        """Remove patterns that `grant` added, or without patterns all in the namespace. Return what remains.
+
+        This affects open connections too. Raises NotFound if the user does not have one of the patterns.
+        """
+        return await change_permissions(
+            self._connection, RevokePermissions, user, namespace, read, write, configure
+        )
+
+    async def create_namespace(self, name: str, *, adopt: bool = False) -> Sequence[str]:
+        """Register a namespace, and return up to 100 of the existing queues and topics that now belong to it.
+
+        Raises InUse if there are such queues or topics and `adopt` is false.
+        """
+        result = await self._connection.request(lambda: CreateNamespace(0, name, adopt), Described)
+        return tuple(result.description["adopted"])
+
+    async def namespaces(self) -> Sequence[dict[str, Any]]:
+        """List the registered namespaces, each with its `name` and its numbers of `queues` and `topics`."""
+        return (await self._connection.request(lambda: ListNamespaces(0), Listed)).items
+
+    async def delete_namespace(self, name: str) -> None:
+        """Delete a namespace and all permissions in it. Raises NotFound, or InUse unless it is empty."""
+        await self._connection.request(lambda: DeleteNamespace(0, name), Empty, idempotent=False)
 
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.

@@ -11,6 +11,7 @@ from plait.client.connection import closed_error
 from plait.client.future import Future
 from plait.client.messages import Leased, Message, Received
 from plait.wire.errors import NameInvalid, NotFound, PlaitError, SettingInvalid, TimedOut, WrongKind
+from plait.wire.reply_queues import REPLY_QUEUE_SETTINGS, reply_queue_name
 
 if TYPE_CHECKING:
     from plait.client.client import Client
@@ -20,8 +21,6 @@ REQUEST_S = 30.0
 """Default time that `Queue.request` waits for the reply."""
 ERROR_HEADER = "plait.reply-error"
 """Header of a reply that reports a failure."""
-UNUSED_MS = 60_000
-"""The broker deletes a reply queue that has had no consumer for this long."""
 TARGETS_MAX = 100
 """Idle reply queues of other clients for which a client keeps producer state."""
 
@@ -101,7 +100,7 @@ class Replies:
     def _start(self) -> Future[None]:
         self._connection.check_usable()
         if self._ready is None:
-            self._name = f"replies.{self._connection.environment.random.getrandbits(96):024x}"
+            self._name = reply_queue_name(self._client.user, self._connection.environment.random.getrandbits(96))
             self._ready = Future()
             self._connection.spawn(self._listen)
         return self._ready
@@ -114,7 +113,7 @@ class Replies:
         try:
             while True:
                 try:
-                    queue = await self._client.queue(self._name, auto_delete=True, expires_ms=UNUSED_MS)
+                    queue = await self._client.queue(self._name, **REPLY_QUEUE_SETTINGS)
                     async with queue.consume() as consumer:
                         self._ready.resolve(None)
                         async for reply in consumer:

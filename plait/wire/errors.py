@@ -61,6 +61,12 @@ class AuthenticationFailed(PlaitError):
     code = "authentication_failed"
 
 
+class PermissionDenied(PlaitError):
+    """The user lacks a permission that the request needs, or the client has not logged in."""
+
+    code = "permission_denied"
+
+
 class NameInvalid(PlaitError):
     """A name is reserved, has an invalid length, or contains invalid characters."""
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, NamedTuple
@@ -12,7 +12,7 @@ from plait.client.browse import Browsable
 from plait.client.client import Client
 from plait.client.consumer import Consumer
 from plait.client.reader import Position
-from plait.wire.errors import WrongKind
+from plait.wire.errors import PermissionDenied, WrongKind
 from plait.wire.filters import Filter
 from plait.wire.names import NAME_BYTES_MAX
 
@@ -40,7 +40,8 @@ class QueueSource:
         queue = await client.queue(self.name, **self.settings)
         await _create_if_missing(client, queue.settings.get("dead_letter") or self.dead_letter)
         if not queue.settings.get("dead_letter"):
-            await queue.change(dead_letter=self.dead_letter)
+            with _explain_refusal(self):
+                await queue.change(dead_letter=self.dead_letter)
         return Declared(queue, queue.settings)
 
     async def consume(self, client: Client, prefetch: int) -> Consumer:
@@ -66,7 +67,8 @@ class SubscriptionSource:
         settings = (await topic.create_subscription(self.name, **options))["settings"]
         await _create_if_missing(client, settings.get("dead_letter") or self.dead_letter)
         if not settings.get("dead_letter"):
-            settings = (await topic.change_subscription(self.name, dead_letter=self.dead_letter))["settings"]
+            with _explain_refusal(self):
+                settings = (await topic.change_subscription(self.name, dead_letter=self.dead_letter))["settings"]
         return Declared(topic.shared_subscription(self.name), settings)
 
     async def consume(self, client: Client, prefetch: int) -> Consumer:
@@ -77,8 +79,20 @@ class SubscriptionSource:
 Source = QueueSource | SubscriptionSource
 
 
+@contextmanager
+def _explain_refusal(source: Source) -> Iterator[None]:
+    try:
+        yield
+    except PermissionDenied as error:
+        raise PermissionDenied(
+            f"The {source} has no dead-letter queue for failed messages. Set its `dead_letter`, or let the worker "
+            f"set it: {error.message}"
+        ) from None
+
+
 async def _create_if_missing(client: Client, name: str) -> None:
-    with suppress(WrongKind):  # a topic can receive dead letters too
+    # A topic can receive dead letters too, and a read-only worker needs no permission on the target.
+    with suppress(WrongKind, PermissionDenied):
         await client.queue(name)
 
 

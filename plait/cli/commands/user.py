@@ -10,13 +10,16 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from plait import BadRequest, Client
+from plait.cli.commands.permissions import grant, print_users, revoke
 from plait.cli.common.options import Flag, Options
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json
 from plait.cli.common.session import usage_error, with_client
 from plait.config.escaping import escape
 from plait.password_file import read_password, read_password_file
 
 app = App(name="user", help="Manage users and their permissions.")
+app.command(grant)
+app.command(revoke)
 
 PasswordFile = Annotated[
     str | None,
@@ -56,14 +59,14 @@ def create(
 
 @app.command(name="list")
 def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """List the users."""
+    """List the users and their permissions."""
 
     async def work(client: Client) -> None:
         found = list(await client.users())
         if options.json:
             print_json(found)
         elif found:
-            print_table(found, ("name", "administrator"))
+            print_users(found)
         else:
             print("no users")
 

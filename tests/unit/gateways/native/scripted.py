@@ -8,11 +8,13 @@ from types import SimpleNamespace
 from typing import Any
 
 from cluster.auth.principal import ANONYMOUS
+from cluster.catalogue.machine import Catalogue
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.requests import HANDLERS
 from gateways.native.session import Session
-from node.broker import TopicInfo
+from node.broker import BrokerSession, TopicInfo
+from node.broker.access.control import AccessControl
 from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.errors import PlaitError
@@ -90,6 +92,10 @@ class ScriptedBroker:
         self.publisher = self.reader = self.consumers = self.offsets = self
         self.admin = ScriptedPart(self, "")
         self.cluster = ScriptedPart(self, "cluster")
+        self.access = AccessControl(Catalogue(), None, lambda: False)
+
+    def session(self, principal, namespace, qualified_names):
+        return BrokerSession(self, principal, namespace, qualified_names)
 
     def __getattr__(self, method: str) -> Callable[..., Promise[Any]]:
         if method.startswith("_"):
@@ -141,6 +147,7 @@ class ScriptedAttachment:
 
     def __init__(self, broker: ScriptedBroker) -> None:
         self._broker = broker
+        self.closed = False
         self.paused = 0
         self.resumed = 0
         self.detached = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import browse, errors, messages, queue_admin, receive, subscribing, users
+from plait.wire import browse, errors, messages, permissions, queue_admin, receive, subscribing, users
 from plait.wire.batch import RecordRun
 from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MAX, U32_MAX
 from plait.wire.frames import FrameReader, encode_frame
@@ -144,6 +144,11 @@ REQUESTS = [
     (users.ListUsers(1), "82 185c 01"),
     (users.SetPassword(1, "u", "h"), "84 185d 01 6175 6168"),
     (users.DeleteUser(1, "u"), "83 185e 01 6175"),
+    (permissions.GrantPermissions(1, "u", "n", ["*"], [], []), "87 185f 01 6175 616e 81612a 80 80"),
+    (permissions.RevokePermissions(1, "u", "", [], ["*"], []), "87 1860 01 6175 60 80 81612a 80"),
+    (permissions.CreateNamespace(1, "n", True), "84 1861 01 616e f5"),
+    (permissions.ListNamespaces(1), "82 1862 01"),
+    (permissions.DeleteNamespace(1, "n"), "83 1863 01 616e"),
     (queue_admin.Claim(23, 1, 0, [(3, 4)], 5000, 10, True), "88 1837 17 01 00 81 820304 191388 0a f5"),
     (queue_admin.Purge(24, "q", [(0, 5)], False), "85 1838 1818 6171 81 820005 f4"),
     (queue_admin.Redrive(25, "d", "t", "", "q", 0), "87 1839 1819 6164 6174 60 6171 00"),

@@ -1,0 +1,46 @@
+"""Handlers for permissions and namespaces."""
+
+from __future__ import annotations
+
+from gateways.native.session import Handler, Session
+from node.broker import Grant
+from plait.wire import Buffer, messages
+from plait.wire.permissions import (
+    CreateNamespace,
+    DeleteNamespace,
+    GrantPermissions,
+    ListNamespaces,
+    RevokePermissions,
+)
+
+
+def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
+    permissions = session.broker.permissions
+    apply = permissions.revoke if isinstance(request, RevokePermissions) else permissions.grant
+    grant = Grant(request.namespace, request.read, request.write, request.configure)
+    session.reply(request.correlation, apply(request.user, grant))
+
+
+def create_namespace(session: Session, request: CreateNamespace, _: memoryview) -> None:
+    def encode(adopted: list[str]) -> list[Buffer]:
+        return messages.ok(request.correlation, {"adopted": adopted})
+
+    promise = session.broker.permissions.create_namespace(request.name, request.adopt)
+    session.reply_with(request.correlation, promise, encode)
+
+
+def list_namespaces(session: Session, request: ListNamespaces, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.permissions.namespaces())
+
+
+def delete_namespace(session: Session, request: DeleteNamespace, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.permissions.delete_namespace(request.name))
+
+
+HANDLERS: dict[int, Handler] = {
+    GrantPermissions.KIND: change,
+    RevokePermissions.KIND: change,
+    CreateNamespace.KIND: create_namespace,
+    ListNamespaces.KIND: list_namespaces,
+    DeleteNamespace.KIND: delete_namespace,
+}

@@ -1,0 +1,1 @@
+"""Client sessions: name resolution and authorization in front of the broker facade."""

@@ -1,0 +1,93 @@
+"""A session's cluster administration, which only administrators may use."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from node.broker.access.guard import Guard
+from node.broker.access.permissions import Grant, NamespaceInfo, UserPermissions
+from node.broker.access.services import Services
+from node.broker.requests import map_result
+from node.broker.results import ClusterStatus, SettingInfo
+from node.broker.users import UserInfo
+from replication.runtime.actor import Promise
+
+
+class SessionCluster:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def status(self) -> Promise[ClusterStatus]:
+        self._guard.require_administrator("see the cluster's status")
+        return self._broker.cluster.status()
+
+    def change_node(self, node_id: int, state: str) -> Promise[None]:
+        self._guard.administer("change a node", node_id, state=state)
+        return self._broker.cluster.change_node(node_id, state)
+
+    def settings(self) -> Promise[list[SettingInfo]]:
+        self._guard.require_administrator("see cluster settings")
+        return self._broker.cluster.settings()
+
+    def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:
+        self._guard.administer("change cluster settings", [*values, *reset])
+        return self._broker.cluster.change_settings(values, reset)
+
+
+class SessionUsers:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
+        self._guard.administer("create a user", name, administrator=administrator)
+        return self._broker.users.create(name, password_hash, administrator)
+
+    def names(self) -> Promise[list[UserPermissions]]:
+        self._guard.require_administrator("list users")
+        grants_of = self._broker.permissions.grants_of
+
+        def with_grants(users: list[UserInfo]) -> list[UserPermissions]:
+            return [UserPermissions(each.name, each.administrator, grants_of(each.name)) for each in users]
+
+        return map_result(self._broker.users.names(), with_grants)
+
+    def set_password(self, name: str, password_hash: str) -> Promise[None]:
+        """Change a password. Every user may change their own."""
+        if not name or name != self._guard.user:
+            self._guard.require_administrator("change another user's password")
+        self._guard.log("change a password", name)
+        return self._broker.users.set_password(name, password_hash)
+
+    def delete(self, name: str) -> Promise[None]:
+        self._guard.administer("delete a user", name)
+        return self._broker.users.delete(name)
+
+
+class SessionPermissions:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
+        self._guard.administer("grant permissions", user, **asdict(grant))
+        return self._broker.permissions.grant(user, grant)
+
+    def revoke(self, user: str, grant: Grant) -> Promise[list[Grant]]:
+        self._guard.administer("revoke permissions", user, **asdict(grant))
+        return self._broker.permissions.revoke(user, grant)
+
+    def namespaces(self) -> Promise[list[NamespaceInfo]]:
+        self._guard.require_administrator("list namespaces")
+        return self._broker.permissions.namespaces()
+
+    def create_namespace(self, name: str, adopt: bool) -> Promise[list[str]]:
+        self._guard.administer("create a namespace", name, adopt=adopt)
+        return self._broker.permissions.create_namespace(name, adopt)
+
+    def delete_namespace(self, name: str) -> Promise[None]:
+        self._guard.administer("delete a namespace", name)
+        return self._broker.permissions.delete_namespace(name)

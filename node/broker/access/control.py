@@ -1,0 +1,77 @@
+"""A node's view of who may do what, and its audit log."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Literal
+
+import structlog
+
+from cluster.auth.accounts import ADMINISTRATOR
+from cluster.auth.patterns import compile_rules
+from cluster.catalogue.machine import Catalogue
+from replication.runtime.environment import Clock
+
+Right = Literal["read", "write", "configure"]
+RIGHTS: tuple[Right, ...] = ("read", "write", "configure")
+Rules = dict[tuple[str, Right], list[re.Pattern[str]]]
+"""One user's compiled patterns by (namespace, right). No list is empty."""
+
+REFUSALS_LOGGED = 10
+"""Maximum refusals that a node logs per user in REFUSALS_WINDOW_S. The next entry counts the others."""
+REFUSALS_WINDOW_S = 10
+
+_logger = structlog.get_logger("plait.audit")
+
+
+class AccessControl:
+    """Reads permissions from the local catalogue, and tells open sessions when they change (`Broker.access`)."""
+
+    def __init__(self, catalogue: Catalogue, clock: Clock, enforced: Callable[[], bool]) -> None:
+        self.catalogue = catalogue
+        self.enforced = enforced
+        """Returns whether authentication is on."""
+        self.listeners: dict[Callable[[], None], None] = {}
+        self._clock = clock
+        self._rules: dict[str, Rules] = {}
+        self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)
+
+    def reconcile(self) -> None:
+        """Apply a change of users, permissions or namespaces to all open sessions."""
+        self._rules.clear()
+        for listener in list(self.listeners):
+            listener()
+
+    def is_registered(self, namespace: str) -> bool:
+        return bool(namespace) and self.catalogue.definitions.hosts.of_namespace(namespace) is not None
+
+    def is_administrator(self, user: str) -> bool:
+        found = self.catalogue.definitions.users.get(user)
+        return found is not None and ADMINISTRATOR in found.tags
+
+    def rules(self, user: str) -> Rules:
+        rules = self._rules.get(user)
+        if rules is None:
+            definitions = self.catalogue.definitions
+            rules = self._rules[user] = {
+                (definitions.hosts.find(host).namespace, right): compiled
+                for host, granted in definitions.users.permissions_of(user).items()
+                for right in RIGHTS
+                if (compiled := compile_rules(getattr(granted, right)))
+            }
+        return rules
+
+    def log_action(self, user: str, action: str, **fields: object) -> None:
+        _logger.info("administrative request", user=user, action=action, **fields)
+
+    def log_refusal(self, user: str, reason: str) -> None:
+        now_ns = self._clock.monotonic_ns()
+        until_ns, count = self._refusals.get(user, (0, 0))
+        suppressed = 0
+        if now_ns >= until_ns:
+            suppressed = max(0, count - REFUSALS_LOGGED)
+            until_ns, count = now_ns + REFUSALS_WINDOW_S * 1_000_000_000, 0
+        self._refusals[user] = until_ns, count + 1
+        if count < REFUSALS_LOGGED:
+            _logger.warning("permission denied", user=user, reason=reason, suppressed=suppressed)

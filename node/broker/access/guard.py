@@ -1,0 +1,172 @@
+"""The permission checks of one session. Every decision to allow a request is made here."""
+
+from __future__ import annotations
+
+from typing import Any, NoReturn, TypeVar
+
+from node.broker.access.control import RIGHTS, AccessControl, Right
+from node.broker.access.localize import localize
+from node.broker.access.namespace import Namespace
+from node.broker.consumer import Attachment
+from node.broker.requests import map_result
+from plait.wire.errors import PermissionDenied
+from plait.wire.pinning import parse_pinned
+from plait.wire.reply_queues import reply_queue_owner, user_tag
+from replication.runtime.actor import Promise
+
+T = TypeVar("T")
+NAMES_CACHED = 1_024
+"""Maximum allowed names that a session caches for each right."""
+
+
+class Guard:
+    """Turns a client's names into keys, or raises PermissionDenied. A refusal does not reveal what exists."""
+
+    def __init__(self, control: AccessControl, user: str, names: Namespace) -> None:
+        self.user = user
+        self.names = names
+        self.catalogue = control.catalogue
+        self._control = control
+        self._allowed: dict[Right, dict[str, str]] = {right: {} for right in RIGHTS}  # keys by name
+        self._polls: dict[Promise[Any], str] = {}
+        self._attachments: dict[Attachment, str] = {}
+
+    @property
+    def unrestricted(self) -> bool:
+        return not self._control.enforced() or self._control.is_administrator(self.user)
+
+    def key(self, right: Right, name: str) -> str:
+        """Return the key of a queue or topic on which the user has `right`."""
+        allowed = self._allowed[right]
+        key = allowed.get(name)
+        if key is None:
+            key = self.names.qualify(name)
+            self.require(right, key)
+            if len(allowed) >= NAMES_CACHED:
+                allowed.clear()
+            allowed[name] = key
+        return key
+
+    def visible_key(self, name: str) -> str:
+        """Return the key of a queue or topic on which the user has any right."""
+        key = self.names.qualify(name)
+        if not self.may(key, *RIGHTS):
+            self.refuse(f"read, write or configure permission on {self._describe(key)}")
+        return key
+
+    def shared_key(self, right: Right, kind: str, name: str) -> str:
+        """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
+        key = self.names.qualify(name)
+        if not self.may_share(right, key):
+            self.refuse(f"{right} permission in the namespace of {kind} {self._describe(key)}")
+        return key
+
+    def require(self, right: Right, key: str) -> None:
+        if not self.may(key, right):
+            self.refuse(f"{right} permission on {self._describe(key)}")
+
+    def require_login(self) -> None:
+        if not self.user and self._control.enforced():
+            self.refuse("login")
+
+    def require_producer(self) -> None:
+        """Check that the user may publish somewhere. A reader may, to reply queues."""
+        if not self.unrestricted and all(right == "configure" for _, right in self._control.rules(self.user)):
+            self.refuse("write permission")
+
+    def require_administrator(self, action: str) -> None:
+        if not self.unrestricted:
+            self.refuse(f"administrator permission, which is needed to {action}")
+
+    def administer(self, action: str, target: object = "", **fields: object) -> None:
+        """Check and log a change to the cluster."""
+        self.require_administrator(action)
+        self.log(action, target, **fields)
+
+    def log(self, action: str, target: object, **fields: object) -> None:
+        """Log an administrative request of a user who has logged in."""
+        if self.user:
+            self._control.log_action(self.user, action, target=target, **fields)
+
+    def may(self, key: str, *rights: Right) -> bool:
+        """Return whether the user has one of `rights` on a queue or topic."""
+        if self.is_granted(key, *rights):
+            return True
+        owner = reply_queue_owner(key)
+        if owner is None:
+            return False
+        if "read" in rights and owner == user_tag(self.user) and self.may_share("write", key):
+            return True
+        return "write" in rights and self.may_share("read", key)
+
+    def is_granted(self, key: str, *rights: Right) -> bool:
+        """Like `may`, without the implicit rights on reply queues."""
+        if self.unrestricted:
+            return True
+        namespace, name = self._owner(key)
+        rules = self._control.rules(self.user)
+        return any(rule.fullmatch(name) for right in rights for rule in rules.get((namespace, right), ()))
+
+    def may_share(self, right: Right, key: str) -> bool:
+        return self.unrestricted or (self.names.owner(key)[0], right) in self._control.rules(self.user)
+
+    def refuse(self, missing: str) -> NoReturn:
+        if self.user:
+            reason = f"user {self.user!r} has no {missing}; an administrator can add it with `plait user grant`"
+        else:
+            reason = "this cluster requires a login; connect with a user and password"
+        self._control.log_refusal(self.user, f"no {missing}")
+        raise PermissionDenied(reason)
+
+    def localized(self, promise: Promise[T]) -> Promise[T]:
+        """Return a promise of the same result with the client's names in place of keys."""
+        if not (self.names.prefix or self.names.escapes):
+            return promise
+        return map_result(promise, lambda result: localize(result, self.names))
+
+    # Revocation
+
+    def watch_poll(self, key: str, promise: Promise[T]) -> Promise[T]:
+        """Fail a waiting request if the user loses read permission on `key`."""
+        if not promise.done:
+            self._polls[promise] = key
+            promise.then(self._forget_poll)
+            promise.when_abandoned(lambda: self._forget_poll(promise))
+        return promise
+
+    def watch_attachment(self, key: str, attachment: Attachment) -> None:
+        """End a consumer, and requeue its messages, if the user loses read permission on `key`."""
+        self._attachments = {each: read for each, read in self._attachments.items() if not each.closed}
+        self._attachments[attachment] = key
+        if error := self._read_error(key):  # revoked while attaching
+            attachment.close(error)
+
+    def reconcile(self) -> None:
+        """Drop cached decisions, and end the reads that are no longer allowed."""
+        for allowed in self._allowed.values():
+            allowed.clear()
+        for promise, key in list(self._polls.items()):
+            if error := self._read_error(key):
+                promise.abandon()
+                promise.reject(error)
+        for attachment, key in list(self._attachments.items()):
+            if not attachment.closed and (error := self._read_error(key)):
+                attachment.close(error)
+
+    def _forget_poll(self, promise: Promise[Any]) -> None:
+        self._polls.pop(promise, None)
+
+    def _read_error(self, key: str) -> PermissionDenied | None:
+        try:
+            self.require("read", key)
+        except PermissionDenied as error:
+            return error
+        return None
+
+    def _owner(self, key: str) -> tuple[str, str]:
+        pinned = parse_pinned(key)
+        return self.names.owner(key if pinned is None else pinned.name)
+
+    def _describe(self, key: str) -> str:
+        namespace, name = self._owner(key)
+        return f"{name!r:.300} in " + (f"namespace {namespace!r}" if namespace else "the default namespace")

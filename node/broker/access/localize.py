@@ -1,0 +1,70 @@
+"""Replaces the keys in the broker's results with the client's names."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from node.broker.access.namespace import Namespace
+from node.broker.consumer_groups import GroupAssignment
+from node.broker.results import (
+    GroupInfo,
+    GroupSummary,
+    GroupTopic,
+    MessageTrace,
+    PartitionInfo,
+    RedriveProgress,
+    SubscriptionInfo,
+    TopicInfo,
+    TopicPartition,
+    TraceEvent,
+    TransactionInfo,
+)
+
+
+def localize(result: object, namespace: Namespace) -> Any:
+    short, text = namespace.unqualify, namespace.text
+
+    def nested(items: list[Any]) -> list[Any]:
+        return [localize(each, namespace) for each in items]
+
+    match result:
+        case list():
+            return nested(result)
+        case GroupAssignment():
+            return replace(result, partitions={short(name): each for name, each in result.partitions.items()})
+        case TopicInfo():
+            return replace(
+                result,
+                name=short(result.name),
+                settings=namespace.unqualify_settings(result.settings),
+                partitions_detail=nested(result.partitions_detail),
+            )
+        case PartitionInfo(dead_letters_problem=problem):
+            return replace(result, failure=text(result.failure), dead_letters_problem=problem and text(problem))
+        case SubscriptionInfo():
+            settings = result.settings and namespace.unqualify_settings(result.settings)
+            failure = result.failure and text(result.failure)
+            return replace(result, subscription=short(result.subscription), settings=settings, failure=failure)
+        case GroupSummary():
+            return replace(result, name=short(result.name), topics=[short(name) for name in result.topics])
+        case GroupInfo():
+            return replace(result, name=short(result.name), topics=nested(result.topics))
+        case TransactionInfo():
+            return replace(result, name=short(result.name), partitions=nested(result.partitions))
+        case GroupTopic() | TopicPartition():
+            return replace(result, name=short(result.name))
+        case RedriveProgress():
+            waiting = {short(target): count for target, count in result.waiting.items()}
+            return replace(
+                result,
+                to=short(result.to),
+                from_=short(result.from_),
+                waiting=waiting,
+                problem=text(result.problem),
+            )
+        case MessageTrace():
+            return replace(result, events=nested(result.events))
+        case TraceEvent(queue=str(queue)):
+            return replace(result, queue=short(queue))
+    return result

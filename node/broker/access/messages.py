@@ -1,0 +1,136 @@
+"""A session's publishing, reading and consuming. The broker's parts document the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from node.broker.consumer import Attachment
+from node.broker.consumers import ConsumerOptions
+from node.broker.receiver import ReceivedRecords, ReceiveOptions
+from node.broker.results import MessageTrace, PeekPage, PendingPage
+from node.delivery.subscription import Settled
+from node.dispatch.consumer import LeasedRun
+from node.partition.browse import PendingQuery, TraceQuery
+from node.partition.browse_cursor import PeekQuery
+from node.partition.fetch import Fetched, Located
+from node.partition.publish import Published
+from plait.wire.errors import PlaitError
+from plait.wire.pinning import parse_pinned
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Buffer
+
+
+class SessionPublisher:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._publisher = broker.publisher
+        self._guard = guard
+
+    def new_producer(self) -> Promise[tuple[int, int]]:
+        self._guard.require_producer()
+        return self._publisher.new_producer()
+
+    def publish(
+        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int = -1
+    ) -> Promise[Published]:
+        return self._publisher.publish(self._guard.key("write", name), partition, batch, client, wait_ms)
+
+    def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
+        """Locate a partition after a publish to it. Never raises, since that publish may precede a revocation."""
+        return self._publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
+
+    def client_gone(self, client: str) -> None:
+        self._publisher.client_gone(client)
+
+
+class SessionReader:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._reader = broker.reader
+        self._guard = guard
+
+    def fetch(
+        self, name: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool = False
+    ) -> Promise[Fetched]:
+        """Rejects instead of raising, because gateways also call it from callbacks."""
+        try:
+            key = self._guard.key("read", name)
+        except PlaitError as error:
+            return rejected(error)
+        promise = self._reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
+        return self._guard.watch_poll(key, promise)
+
+    def partition_count(self, name: str) -> int | None:
+        """Count the partitions of a topic that was just fetched by a pinned name. None for another name."""
+        pinned = parse_pinned(name)
+        return None if pinned is None else self._reader.partition_count(pinned.topic_id)
+
+    def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
+        return self._reader.locate(self._guard.visible_key(name), partition, at)
+
+    def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
+        query = query._replace(subscription=self._guard.names.qualify(query.subscription))
+        return self._reader.peek(self._guard.key("read", name), partition, query)
+
+    def pending(self, name: str, partition: int, query: PendingQuery) -> Promise[PendingPage]:
+        query = query._replace(subscription=self._guard.names.qualify(query.subscription))
+        return self._reader.pending(self._guard.key("read", name), partition, query)
+
+    def trace(self, name: str, partition: int, query: TraceQuery) -> Promise[MessageTrace]:
+        query = query._replace(subscription=self._guard.names.qualify(query.subscription))
+        return self._guard.localized(self._reader.trace(self._guard.key("read", name), partition, query))
+
+
+class SessionConsumerService:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def attach(
+        self,
+        name: str,
+        subscription: str,
+        options: ConsumerOptions,
+        deliver: Callable[[int, list[LeasedRun]], None],
+        on_closed: Callable[[PlaitError], None],
+    ) -> Promise[Attachment]:
+        """Attach a consumer. It ends with PermissionDenied when the user loses read permission."""
+        guard = self._guard
+        key = guard.key("read", name)
+
+        def attached(promise: Promise[Attachment]) -> None:
+            if promise.value is not None:
+                guard.watch_attachment(key, promise.value)
+
+        promise = self._broker.consumers.attach(
+            key, guard.names.qualify(subscription), options, deliver, on_closed
+        )
+        promise.then(attached)
+        return promise
+
+
+class SessionReceiver:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
+        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        return self._guard.watch_poll(key, self._broker.receiver.receive(key, subscription, options))
+
+    def cancel(self, name: str, request_id: str) -> Promise[None]:
+        return self._broker.receiver.cancel(self._guard.key("read", name), request_id)
+
+    def settle(
+        self,
+        name: str,
+        subscription: str,
+        source: tuple[str, int],
+        partition: int,
+        action: str,
+        span_ms: int,
+        items: Sequence[tuple[int, int, int]],
+        text: str = "",
+    ) -> Promise[Settled]:
+        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        return self._broker.receiver.settle(key, subscription, source, partition, action, span_ms, items, text)

@@ -1,0 +1,99 @@
+"""Translates between a client's names and the keys under which the broker stores them.
+
+In namespace "shop", the name "orders" has the key "shop.orders". A key belongs to the namespace before its first
+dot if that is registered, and otherwise to the default namespace. See docs/decisions/0012-namespaces.md.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from cluster.model.names import check_namespace
+from plait.wire.errors import PlaitError
+
+ESCAPE = "/"
+"""Starts the key of a name in the default namespace that would otherwise belong to a registered namespace."""
+NAME_SETTINGS = ("dead_letter",)
+"""Settings whose value names another queue, and so needs the namespace prefix."""
+ERROR_MESSAGE_CHARACTERS = 2_000
+"""Length at which an error message for a client is truncated."""
+
+
+class Namespace:
+    """One session's view of names. Raises NameInvalid for an invalid namespace.
+
+    In the default namespace, a session with `qualified_names` uses keys as names and so reaches every namespace.
+    """
+
+    __slots__ = ("_is_registered", "_pattern", "escapes", "name", "prefix")
+
+    def __init__(self, name: str, is_registered: Callable[[str], bool], qualified_names: bool) -> None:
+        self.name = check_namespace(name)
+        self.prefix = f"{name}." if name else ""
+        self.escapes = not name and not qualified_names
+        self._is_registered = is_registered
+        prefix = re.escape(self.prefix)
+        self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){prefix}(?=\S)|(?<='){prefix}")
+
+    def qualify(self, name: str) -> str:
+        """Return the key of a name sent by the client. An empty name stays empty."""
+        if self.escapes and self._collides(name):
+            return ESCAPE + name
+        return self.prefix + name if name else name
+
+    def unqualify(self, key: str) -> str:
+        if self.escapes and self._collides(key):
+            return key.removeprefix(ESCAPE)
+        return key.removeprefix(self.prefix)
+
+    def has(self, key: str) -> bool:
+        """Return whether the session has a name for a key."""
+        return not self.owner(key)[0] if self.escapes else key.startswith(self.prefix)
+
+    def owner(self, key: str) -> tuple[str, str]:
+        """Return the namespace that a key belongs to, and its name there."""
+        if not self._collides(key):
+            return "", key
+        if key.startswith(ESCAPE):
+            return "", key.removeprefix(ESCAPE)
+        namespace, _, name = key.partition(".")
+        return namespace, name
+
+    def _collides(self, name: str) -> bool:
+        namespace, dot, _ = name.lstrip(ESCAPE).partition(".")
+        return bool(dot) and self._is_registered(namespace)
+
+    def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
+        """Add the namespace prefix to settings that name a queue, such as `dead_letter`."""
+        return self._with_names(settings, self.qualify)
+
+    def unqualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
+        return self._with_names(settings, self.unqualify)
+
+    def text(self, text: str) -> str:
+        """Remove the prefix from names in a human-readable message, and truncate the message."""
+        if self.prefix and self.prefix in text:
+            text = self._pattern.sub("", text)
+        return text[:ERROR_MESSAGE_CHARACTERS]
+
+    def error(self, error: PlaitError) -> PlaitError:
+        """Copy an error for the client, with namespace prefixes removed and details made serializable."""
+        details = {key: self._encodable(value) for key, value in error.details.items()}
+        return type(error)(self.text(error.message), **details)
+
+    def _encodable(self, value: Any) -> Any:
+        if value is None or isinstance(value, bool | int | float):
+            return value
+        if isinstance(value, list | tuple):
+            return [self._encodable(item) for item in value]
+        return self.text(str(value))
+
+    @staticmethod
+    def _with_names(settings: dict[str, Any], translate: Callable[[str], str]) -> dict[str, Any]:
+        changed = dict(settings)
+        for key in NAME_SETTINGS:
+            if isinstance(changed.get(key), str) and changed[key]:
+                changed[key] = translate(changed[key])
+        return changed

@@ -1,0 +1,50 @@
+"""The unguarded parts of the broker that a session wraps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+from node.broker.access.control import AccessControl
+from node.broker.access.permissions import PermissionAdmin
+from node.broker.admin import TopicAdmin
+from node.broker.cluster_admin import ClusterAdmin
+from node.broker.consumer_groups import ConsumerGroups
+from node.broker.consumers import ConsumerService
+from node.broker.offsets import CommittedOffsets
+from node.broker.publisher import Publisher
+from node.broker.queue_admin import QueueAdmin
+from node.broker.reader import Reader
+from node.broker.receiver import Receiver
+from node.broker.subscriptions import TopicSubscriptions
+from node.broker.transactions import BrokerTransactions
+from node.broker.users import UserAdmin
+from plait.wire.batch import BatchLimits
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
+
+T = TypeVar("T")
+
+
+class Services(Protocol):
+    """Implemented by `Broker`, which creates the sessions."""
+
+    limits: BatchLimits
+    cluster_id: str
+    tasks: Tasks
+    access: AccessControl
+    admin: TopicAdmin
+    cluster: ClusterAdmin
+    consumers: ConsumerService
+    groups: ConsumerGroups
+    offsets: CommittedOffsets
+    permissions: PermissionAdmin
+    publisher: Publisher
+    queues: QueueAdmin
+    reader: Reader
+    receiver: Receiver
+    subscriptions: TopicSubscriptions
+    transactions: BrokerTransactions
+    users: UserAdmin
+
+    def when_current(self, request: Callable[[], Promise[T]]) -> Promise[T]: ...

@@ -1,0 +1,45 @@
+"""A client's only way to the broker."""
+
+from __future__ import annotations
+
+from cluster.auth.principal import Principal
+from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
+from node.broker.access.groups import SessionGroups, SessionOffsets
+from node.broker.access.guard import Guard
+from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
+from node.broker.access.namespace import Namespace
+from node.broker.access.services import Services
+from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
+from node.broker.access.transactions import SessionTransactions
+
+
+class BrokerSession:
+    """The operations of `Broker` for one principal in one namespace. Call `close` when the client leaves.
+
+    Arguments and results use the client's names. Errors do not: pass them through `names.error`. A refused
+    operation raises PermissionDenied, or rejects with it if the decision needs a lookup.
+    """
+
+    def __init__(self, broker: Services, principal: Principal, namespace: str, qualified_names: bool) -> None:
+        self.limits = broker.limits
+        self.cluster_id = broker.cluster_id
+        self.names = Namespace(namespace, broker.access.is_registered, qualified_names)
+        self._guard = guard = Guard(broker.access, principal.user, self.names)
+        self.admin = SessionAdmin(broker, guard)
+        self.cluster = SessionCluster(broker, guard)
+        self.permissions = SessionPermissions(broker, guard)
+        self.users = SessionUsers(broker, guard)
+        self.queues = SessionQueues(broker, guard)
+        self.subscriptions = SessionSubscriptions(broker, guard)
+        self.publisher = SessionPublisher(broker, guard)
+        self.reader = SessionReader(broker, guard)
+        self.consumers = SessionConsumerService(broker, guard)
+        self.receiver = SessionReceiver(broker, guard)
+        self.offsets = SessionOffsets(broker, guard)
+        self.groups = SessionGroups(broker, guard)
+        self.transactions = SessionTransactions(broker, guard)
+        self._control = broker.access
+        self._control.listeners[self._guard.reconcile] = None
+
+    def close(self) -> None:
+        self._control.listeners.pop(self._guard.reconcile, None)

@@ -1,0 +1,204 @@
+"""A session's administration of topics, queues and subscriptions. The broker's parts document the operations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import convert
+
+from cluster.model.commands import CreateTopic
+from cluster.model.subscription_settings import check_same
+from node.broker.access.control import RIGHTS
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from node.broker.filtered_fetch import FetchFrom
+from node.broker.requests import map_result
+from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo
+from node.broker.subscriptions import describe_subscription
+from node.coordinator.seek_watchers import Position
+from node.partition.fetch import Fetched
+from node.state.redrive import RedriveSpec
+from plait.wire.filters import Filter
+from plait.wire.reply_queues import REPLY_QUEUE_SETTINGS, reply_queue_owner
+from replication.runtime.actor import Promise
+
+
+class SessionAdmin:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def create(self, kind: str, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+        """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
+        guard = self._guard
+        key, settings = guard.visible_key(name), guard.names.qualify_settings(settings)
+        is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
+        if not (is_reply_queue and guard.may(key, "read")):
+            if not (guard.may(key, "configure") and _may_dead_letter(guard, key, settings)):
+                return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
+            guard.log(f"create {kind}", key)
+        return guard.localized(self._broker.admin.create(kind, key, settings))
+
+    def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+        guard = self._guard
+        if guard.catalogue.topic(key) is None:
+            guard.require("configure", key)
+            _require_dead_letter(guard, key, settings)
+            guard.log(f"create {kind}", key)
+            return self._broker.admin.create(kind, key, settings)
+        guard.catalogue.check_create(CreateTopic(kind, key, settings, 0))
+        return self._broker.admin.describe(key, True)
+
+    def describe(self, name: str, local: bool = False) -> Promise[TopicInfo]:
+        return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local))
+
+    def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
+        key = self._guard.key("configure", name)
+        self._guard.log("resize", key, partitions=partitions, replicas=replicas)
+        return self._guard.localized(self._broker.admin.resize(key, partitions, replicas))
+
+    def change(self, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+        guard = self._guard
+        key, settings = guard.key("configure", name), guard.names.qualify_settings(settings)
+        _require_dead_letter(guard, key, settings)
+        guard.log("change settings", key)
+        return guard.localized(self._broker.admin.change(key, settings))
+
+    def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
+        key = self._guard.key("configure", name)
+        self._guard.log("delete", key)
+        return self._broker.admin.delete(key, topic_id)
+
+    def names(self, kind: str) -> Promise[list[TopicInfo]]:
+        """List the topics and queues on which the user has any right."""
+        guard = self._guard
+        guard.require_login()
+
+        def visible(found: list[TopicInfo]) -> list[TopicInfo]:
+            return [each for each in found if guard.names.has(each.name) and guard.is_granted(each.name, *RIGHTS)]
+
+        return guard.localized(map_result(self._broker.admin.names(kind), visible))
+
+    def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
+        return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name)))
+
+
+class SessionQueues:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
+        key = self._guard.key("read", name)
+        self._guard.log("purge", key)
+        return self._broker.queues.purge(key, leased, before, topic_id)
+
+    def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
+        """Start a redrive. The session sets `spec.namespace`."""
+        guard, qualify = self._guard, self._guard.names.qualify
+        key = guard.key("read", name)
+        spec = spec._replace(
+            target=spec.target and guard.key("write", spec.target),
+            origin=qualify(spec.origin),
+            namespace=guard.names.prefix,
+            subscription=qualify(spec.subscription),
+        )
+
+        def start() -> Promise[list[RedriveProgress]]:
+            if not spec.target:
+                self._require_sources(key, spec)
+            guard.log("redrive", key)
+            return self._broker.queues.redrive(key, spec)
+
+        return guard.localized(self._broker.when_current(start))
+
+    def redrives(self, name: str, stop: bool = False) -> Promise[list[RedriveProgress]]:
+        key = self._guard.key("read", name)
+        if stop:
+            self._guard.log("stop redrive", key)
+        return self._guard.localized(self._broker.queues.redrives(key, stop))
+
+    def _require_sources(self, key: str, spec: RedriveSpec) -> None:
+        """Check every source that a message could return to. Headers name it, and a producer can forge them."""
+        guard, catalogue = self._guard, self._guard.catalogue
+        if guard.unrestricted:
+            return
+        sources = {}
+        for topic in catalogue.topics():
+            shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
+            targets = [topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)]
+            if key in targets and topic.name.startswith(spec.namespace):
+                sources[topic.name] = topic.kind
+        for source in [spec.origin] if sources.get(spec.origin) == "queue" else sources:
+            # a subscription only receives its own records again, as after a seek
+            guard.require("write" if sources[source] == "queue" else "read", source)
+
+
+class SessionSubscriptions:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
+        guard = self._guard
+        key, name = guard.key("read", topic), guard.names.qualify(name)
+        settings = guard.names.qualify_settings(settings)
+        if _may_dead_letter(guard, key, settings):
+            return guard.localized(self._broker.subscriptions.subscribe(key, name, settings))
+        return guard.localized(self._broker.when_current(lambda: self._declare(key, name, settings)))
+
+    def _declare(self, key: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
+        """Confirm an existing subscription for a user who may not write to its dead-letter queue."""
+        catalogue = self._guard.catalogue
+        topic = catalogue.topic(key)
+        found = catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
+        if found is None:
+            _require_dead_letter(self._guard, key, settings)
+            return self._broker.subscriptions.subscribe(key, name, settings)
+        check_same(name, found.settings, settings)
+        promise: Promise[SubscriptionInfo] = Promise()
+        promise.resolve(convert(describe_subscription(found), SubscriptionInfo))
+        return promise
+
+    def change(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
+        guard = self._guard
+        key, name = guard.key("configure", topic), guard.names.qualify(name)
+        settings = guard.names.qualify_settings(settings)
+        _require_dead_letter(guard, key, settings)
+        guard.log("change subscription", key, subscription=name)
+        return guard.localized(self._broker.subscriptions.change(key, name, settings))
+
+    def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
+        key, name = self._guard.key("configure", topic), self._guard.names.qualify(name)
+        self._guard.log("delete subscription", key, subscription=name)
+        return self._broker.subscriptions.unsubscribe(key, name, shared)
+
+    def seek(
+        self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
+    ) -> Promise[list[tuple[int, int]]]:
+        key, name = self._guard.key("read", topic), self._guard.names.qualify(name)
+        self._guard.log("seek", key, subscription=name)
+        return self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms)
+
+    def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
+        key, name = self._guard.key("read", topic), self._guard.names.qualify(name)
+        return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
+
+    def fetch(
+        self, topic: str, fetch: FetchFrom, record_filter: Filter, offset: int, max_bytes: int, wait_ms: int
+    ) -> Promise[Fetched]:
+        """Filter the records that `fetch` reads from `topic` through this session."""
+        self._guard.key("read", topic)
+        return self._broker.subscriptions.fetch(fetch, record_filter, offset, max_bytes, wait_ms)
+
+
+def _may_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> bool:
+    target = settings.get("dead_letter")
+    return not (isinstance(target, str) and target) or (guard.may(source, "read") and guard.may(target, "write"))
+
+
+def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> None:
+    """Dead-lettering copies messages, so it needs read on the source and write on the target."""
+    if not _may_dead_letter(guard, source, settings):
+        guard.require("read", source)
+        guard.require("write", settings["dead_letter"])

@@ -1,0 +1,132 @@
+"""A session's transactions. `BrokerTransactions` documents the operations.
+
+A transaction belongs to the user who began it. Another user needs write permission on its id to see, continue, end
+or fence it. Once it has ended, any writer in the namespace may reuse the id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from cluster.transactions.table import ABORTED, COMMITTED, STATES, Decision, ProducerEpoch
+from node.broker.access.guard import NAMES_CACHED, Guard
+from node.broker.access.services import Services
+from node.broker.requests import map_result, spawn_request
+from node.broker.results import TransactionInfo
+from node.broker.transactions import TransactionKey
+from node.delivery.subscription import Settled
+from plait.wire.errors import NotFound
+from replication.runtime.actor import Promise
+
+T = TypeVar("T")
+
+
+class SessionTransactions:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+        self._begun: dict[str, TransactionKey] = {}
+
+    def begin(self, name: str, timeout_ms: int) -> Promise[ProducerEpoch]:
+        name = self._name(name)
+
+        def remember(begun: ProducerEpoch) -> ProducerEpoch:
+            if len(self._begun) >= NAMES_CACHED:
+                self._begun.clear()
+            self._begun[name] = TransactionKey(name, *begun)
+            return begun
+
+        begun = self._after_check(
+            name, lambda: self._broker.transactions.begin(name, timeout_ms, self._guard.user), is_begin=True
+        )
+        return map_result(begun, remember)
+
+    def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> Promise[None]:
+        """Add partitions to publish to or acknowledge in. Those requests check the specific right."""
+        guard = self._guard
+        joined = [(guard.names.qualify(name), number) for name, number in partitions]
+        for name in dict(joined):
+            if not guard.may(name, "read"):
+                guard.require("write", name)
+        return self._in(key, lambda stored: self._broker.transactions.join(stored, joined))
+
+    def acknowledge(
+        self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
+    ) -> Promise[Settled]:
+        name, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        return self._in(
+            key, lambda stored: self._broker.transactions.acknowledge(stored, name, partition, subscription, items)
+        )
+
+    def commit(
+        self,
+        key: TransactionKey,
+        subscription: str,
+        member: str,
+        generation: int,
+        name: str,
+        positions: Sequence[tuple[int, int]],
+        seek_epoch: int,
+    ) -> Promise[None]:
+        name, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        arguments = subscription, member, generation, name, positions, seek_epoch
+        return self._in(key, lambda stored: self._broker.transactions.commit(stored, *arguments))
+
+    def end(self, key: TransactionKey, committed: bool) -> Promise[Decision]:
+        def end(stored: TransactionKey) -> Promise[Decision]:
+            if not committed and self._begun.get(stored.name) != stored:
+                self._guard.log("abort transaction", stored.name)
+            return self._broker.transactions.end(stored, committed)
+
+        return self._in(key, end)
+
+    def names(self) -> Promise[list[TransactionInfo]]:
+        guard = self._guard
+        guard.require_login()
+
+        def visible(found: list[TransactionInfo]) -> list[TransactionInfo]:
+            return [each for each in found if guard.names.has(each.name) and self._may_use(each)]
+
+        return guard.localized(map_result(self._broker.transactions.names(), visible))
+
+    def describe(self, name: str) -> Promise[TransactionInfo]:
+        described = self._broker.transactions.describe(self._name(name))
+        return self._guard.localized(map_result(described, self._require))
+
+    def _name(self, name: str) -> str:
+        return self._guard.shared_key("write", "transaction", name)
+
+    def _in(self, key: TransactionKey, request: Callable[[TransactionKey], Promise[T]]) -> Promise[T]:
+        stored = replace(key, name=self._name(key.name))
+        if self._begun.get(stored.name) == stored:
+            return request(stored)
+        return self._after_check(stored.name, lambda: request(stored))
+
+    def _after_check(self, name: str, request: Callable[[], Promise[T]], is_begin: bool = False) -> Promise[T]:
+        if self._guard.unrestricted:
+            return request()
+
+        async def run() -> T:
+            try:
+                found = await self._broker.transactions.describe(name).wait()
+            except NotFound:
+                pass
+            else:
+                if not (is_begin and found.state in (STATES[COMMITTED], STATES[ABORTED])):
+                    self._require(found)
+            return await request().wait()
+
+        return spawn_request(self._broker.tasks, "transaction", run())
+
+    def _require(self, found: TransactionInfo) -> TransactionInfo:
+        if not self._may_use(found):
+            name = self._guard.names.unqualify(found.name)
+            self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
+        return found
+
+    def _may_use(self, found: TransactionInfo) -> bool:
+        guard = self._guard
+        is_own = found.user == guard.user and guard.may_share("write", found.name)
+        return is_own or guard.is_granted(found.name, "write")

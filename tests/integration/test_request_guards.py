@@ -1,0 +1,97 @@
+"""Sends every request type of the native protocol as users with each right, and checks which are refused."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+
+from cluster.auth.principal import Principal
+from plait.wire import messages
+from plait.wire.frames import encode_frame
+from tests.integration.virtual_logins import secured
+from tests.unit.gateways.native.scripted import Talk
+
+RIGHTS = ("read", "write", "configure")
+ALLOWED_BY = {
+    ("read",): "FETCH FETCH_MATCHING COMMIT COMMITTED CONSUME RECEIVE CANCEL_RECEIVE SETTLE_RECEIVED PEEK PENDING "
+    "TRACE PURGE REDRIVES SUBSCRIBE SEEK POSITION JOIN HEARTBEAT LEAVE MEMBER_COMMIT DESCRIBE_GROUP",
+    ("write",): "PUBLISH BEGIN_TRANSACTION JOIN_TRANSACTION END_TRANSACTION DESCRIBE_TRANSACTION",
+    ("configure",): "CREATE DELETE RESIZE CHANGE UNSUBSCRIBE CHANGE_SUBSCRIPTION",
+    ("read", "write"): "PRODUCER",
+    RIGHTS: "DESCRIBE SUBSCRIPTIONS LOCATE",
+    ("all",): "REDRIVE TAKE_IN_TRANSACTION COMMIT_IN_TRANSACTION",
+    ("admin",): "STATUS NODE SETTINGS CHANGE_SETTINGS CREATE_USER LIST_USERS SET_PASSWORD DELETE_USER "
+    "GRANT REVOKE CREATE_NAMESPACE NAMESPACES DELETE_NAMESPACE",
+}
+"""Request types by the users who may send them. The users "all" and "admin" also have the single rights."""
+FILTERED = {"LIST", "GROUPS", "TRANSACTIONS"}
+NO_RESOURCE = {"HELLO", "AUTHENTICATE", "PING", "SETTLE", "FLOW", "CANCEL", "CLAIM"}
+"""These concern only the connection, or a consumer that CONSUME has attached."""
+SAMPLES = (
+    "x",
+    1,
+    False,
+    ["x"],
+    {"x": [0]},
+    [],
+    {},
+    "queue",
+    "ack",
+    "end",
+    "active",
+    "",
+    "offset",
+    "ready",
+    b"",
+)
+
+
+def sample(check):
+    for value in SAMPLES:
+        with suppress(ValueError):
+            check(value)
+            return value
+    raise AssertionError("add a valid value to SAMPLES")
+
+
+async def respond(site, user, layout):
+    talk = Talk(site.broker, hello=False)
+    talk.session.login.principal = Principal(user)
+    talk.session.establish("")
+    head = [layout.kind.KIND, *(sample(check) for _, check in layout.checks)]
+    if layout.word == "CONSUME":
+        head[-1] = {}
+    if layout.word == "FETCH_MATCHING":
+        head[-1] = {"headers": [["a", b"x"]]}
+    if layout.word == "CREATE":
+        head[-2:] = "new", {}
+    talk.session.receive(b"".join(encode_frame(head, [])))
+    while not (responses := talk.heard()):  # noqa: ASYNC110 - in virtual time
+        await trio.sleep(0.01)
+    talk.session.close()
+    assert not talk.defects
+    return responses[0]
+
+
+@secured
+async def test_every_request_type_is_guarded(site):
+    allowed = {word: users for users, words in ALLOWED_BY.items() for word in words.split()}
+    layouts = {layout.word: layout for layout in messages.REQUESTS.values()}
+    assert layouts.keys() == allowed.keys() | FILTERED | NO_RESOURCE, "classify each new request type here"
+    everything = dict.fromkeys(RIGHTS, "*")
+    await site.user("all", **everything)
+    await site.user("tenant", "shop", **everything)
+    await site.user("none")
+    for right in RIGHTS:
+        await site.user(right, **{right: "*"})
+    await site.admin.queue("secret")
+    for word, users in allowed.items():
+        for user in ("", "none", "tenant", *RIGHTS, "all"):
+            response = await respond(site, user, layouts[word])
+            is_allowed = user in users or (user == "all" and "admin" not in users)
+            is_allowed |= (word, user) == ("PRODUCER", "tenant")
+            assert (getattr(response, "code", "") != "permission_denied") == is_allowed, (word, user, response)
+    for word in FILTERED:
+        assert (await respond(site, "", layouts[word])).code == "permission_denied"
+        assert "secret" not in repr(await respond(site, "tenant", layouts[word]))
