@@ -149,6 +149,9 @@ async def test_revocation_ends_consumers_long_polls_and_publishing(site):
     assert await site.admin.revoke("user") == []
     with denied():
         await queue.publish(b"three")
+    await site.admin.grant("user", write="jobs")
+    await queue.publish(b"four")
+    assert [each.value for each in await jobs.receive()] == [b"two", b"four"]
 
 
 @secured
@@ -175,7 +178,9 @@ async def test_namespaces_isolate_and_dotted_names_work(site):
 @secured
 async def test_a_namespace_adopts_queues_only_on_request(site):
     admin = site.admin
-    await admin.queue("shop.orders")
+    await admin.queue("shop.orders", dead_letter="future.dead")
+    with pytest.raises(plait.InUse, match=r"'future\.dead'"):
+        await admin.create_namespace("future")
     await site.user("user", read="*")
     for attempt in (
         partial(admin.create_namespace, "shop"),

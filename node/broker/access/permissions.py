@@ -152,14 +152,14 @@ class PermissionAdmin:
         await self._metadata.read_barrier()
         if self._metadata.catalogue.definitions.hosts.of_namespace(name) is not None:
             return []
-        adopted = self._keys(f"{name}.")
+        adopted = self._adoptable(f"{name}.")
         if adopted and not adopt:
             raise InUse(
                 f"namespace {name!r} would take {_listing(adopted)} from the default namespace; nothing was "
                 f"changed: choose another name, or run `plait namespace create {name} --adopt`"
             )
         await self._metadata.submit_nowait(CreateVirtualHost(name, name, 0)).wait()
-        return self._keys(f"{name}.")[:ADOPTED_LISTED]
+        return self._adoptable(f"{name}.")[:ADOPTED_LISTED]
 
     async def _delete_namespace(self, name: str) -> None:
         await self._metadata.read_barrier()
@@ -173,6 +173,15 @@ class PermissionAdmin:
         if host is None:
             raise NotFound(f"there is no namespace {namespace!r:.100}; nothing was changed")
         return host
+
+    def _adoptable(self, prefix: str) -> list[str]:
+        """Include dead-letter targets that do not exist yet, since their sources would write to the namespace."""
+        catalogue = self._metadata.catalogue
+        keys = set()
+        for topic in catalogue.topics():
+            shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
+            keys |= {topic.name, topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)}
+        return sorted(key for key in keys if key and key.startswith(prefix))
 
     def _keys(self, prefix: str) -> list[str]:
         return sorted(each.name for each in self._metadata.catalogue.topics() if each.name.startswith(prefix))

@@ -420,7 +420,7 @@ def test_a_field_too_few_or_too_many_is_refused(request_):
 
 
 @pytest.mark.parametrize(
-    "head", [[], [0, 1], [2, 1], [99, 1], ["1", 1], [True, 1], [[], 1], [None], [1.0, 1], [{}]]
+    "head", [[], [0, 1], [2, 1], [255, 1], ["1", 1], [True, 1], [[], 1], [None], [1.0, 1], [{}]]
 )
 def test_an_unknown_kind_is_refused(head):
     with pytest.raises(errors.BadRequest, match="kind"):
