@@ -88,7 +88,7 @@ def test_a_second_hello_changes_nothing() -> None:
 @pytest.mark.parametrize(
     ("head", "payload", "answer"),
     [
-        ([99, 5], b"", (5, "bad_request")),
+        ([255, 5], b"", (5, "bad_request")),
         ([4, 5], b"", (5, "bad_request")),
         (["PING", 5], b"", (5, "bad_request")),
         ([5, 5, 1], b"", (5, "bad_request")),
