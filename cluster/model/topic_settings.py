@@ -11,9 +11,15 @@ from dataclasses import dataclass, field, fields
 from difflib import get_close_matches
 from typing import Any, Literal
 
-from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE, FIRST_FEATURE
+from cluster.model.features import (
+    ACCOUNTING_FEATURE,
+    ATTRIBUTES_FEATURE,
+    EXTENDED_OPERATIONS_FEATURE,
+    FIRST_FEATURE,
+)
 from cluster.model.names import check_queue_name
 from plait.wire.errors import NameInvalid, SettingInvalid
+from plait.wire.names import NAME_BYTES_MAX
 
 Kind = Literal["topic", "queue"]
 KINDS: tuple[Kind, ...] = ("topic", "queue")
@@ -118,6 +124,12 @@ def check_optional_queue(name: str, value: Any) -> Any:
         raise SettingInvalid(f"setting {name}: {error.message}")
 
 
+def _optional_short_text(name: str, value: Any) -> Any:
+    if value is not None and (type(value) is not str or len(value.encode(errors="replace")) > NAME_BYTES_MAX):
+        raise SettingInvalid(f"setting {name} must be text of at most {NAME_BYTES_MAX} bytes, not {value!r:.100}")
+    return value
+
+
 def _setting(default: Any, check: Check, since: int = FIRST_FEATURE) -> Any:
     return field(default=default, metadata={"check": check, "since": since})
 
@@ -183,6 +195,13 @@ class QueueSettings:
     """Overflow policy when the backlog is full."""
     dead_letter: str | None = _setting(None, check_optional_queue)
     """The queue or topic that receives this queue's dead letters."""
+    dead_letter_exchange: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
+    """The exchange in the queue's namespace that routes its dead letters; "" is the default exchange.
+
+    As with `dead_letter`, expired and evicted messages go there only if `expired` and `overflow` are "dead-letter".
+    """
+    dead_letter_routing_key: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
+    """The routing key for `dead_letter_exchange`. None keeps each message's own routing keys."""
     delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE)
     """Default delivery delay, which a message can override."""
     message_ttl_ms: int | None = _setting(
@@ -224,6 +243,12 @@ class QueueSettings:
 Settings = TopicSettings | QueueSettings
 
 _CLASSES: dict[Kind, type[TopicSettings] | type[QueueSettings]] = {"topic": TopicSettings, "queue": QueueSettings}
+
+
+def has_dead_letter_target(settings: Settings) -> bool:
+    """Return whether a dead-letter queue or exchange is set."""
+    routed = isinstance(settings, QueueSettings) and settings.dead_letter_exchange is not None
+    return routed or settings.dead_letter is not None
 
 
 def check_kind(kind: str) -> Kind:
@@ -314,12 +339,21 @@ def _check_consistency(settings: Settings, broker_limit_bytes: int) -> None:
             f"setting max_record_bytes is {topic_limit:,}, but this broker takes records of "
             f"at most {broker_limit_bytes:,}"
         )
-    if isinstance(settings, QueueSettings) and settings.overflow == "dead-letter" and settings.dead_letter is None:
-        raise SettingInvalid(
-            "setting overflow is dead-letter: setting dead_letter must name the dead-letter queue"
-        )
-    if isinstance(settings, QueueSettings) and settings.expired == "dead-letter" and settings.dead_letter is None:
-        raise SettingInvalid("setting expired is dead-letter: setting dead_letter must name the dead-letter queue")
+    if isinstance(settings, QueueSettings):
+        _check_dead_lettering(settings)
+
+
+def _check_dead_lettering(settings: QueueSettings) -> None:
+    for name in ("overflow", "expired"):
+        if getattr(settings, name) == "dead-letter" and not has_dead_letter_target(settings):
+            raise SettingInvalid(
+                f"setting {name} is dead-letter: setting dead_letter must name the dead-letter queue, "
+                "or dead_letter_exchange an exchange"
+            )
+    if settings.dead_letter is not None and settings.dead_letter_exchange is not None:
+        raise SettingInvalid("settings dead_letter and dead_letter_exchange are both set; set one of them to none")
+    if settings.dead_letter_routing_key is not None and settings.dead_letter_exchange is None:
+        raise SettingInvalid("setting dead_letter_routing_key is set: set dead_letter_exchange too")
 
 
 def _unknown(kind: Kind, name: object) -> str:
