@@ -36,6 +36,7 @@ from node.broker.results import (
 from node.broker.transactions import TransactionKey
 from node.coordinator.seek_watchers import Position
 from node.delivery.subscription import Settled
+from node.dispatch.consumer import LeasedRun
 from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
@@ -61,6 +62,7 @@ __all__ = [
     "GroupPartition",
     "GroupSummary",
     "GroupTopic",
+    "LeasedRun",
     "Located",
     "MessageTrace",
     "NodeStatus",

@@ -75,6 +75,7 @@ class Attachment:
         self.on_timeout: Callable[[], bool] = lambda: False
         """Called when a lease times out. Returning True pauses deliveries until `alive()` is called."""
         self._stalled = False
+        self._prefetch = 0  # once it has been changed
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
         self._rpc = rpc
@@ -124,6 +125,22 @@ class Attachment:
             for lease_id, _, _ in items:
                 self._end_isolation((partition, lease_id))
         return self._rpc.call(self._proxies[partition].group, SettleLeasesRpc(command))
+
+    def settle_until_applied(
+        self, partition: int, action: str, items: Sequence[tuple[int, int, int]]
+    ) -> Promise[None]:
+        """Like `settle`, for a client that gets no response. Retries until applied and ignores lost leases."""
+        if self._suspect is not None:
+            for lease_id, _, _ in items:
+                self._end_isolation((partition, lease_id))
+        command = settle_command(self._subscription, action, 0, items)
+        return self._proxies[partition].call_until_applied(SettleLeasesRpc(command))
+
+    def set_prefetch(self, prefetch: int) -> None:
+        """Change the positive prefetch limit of a consumer with `ConsumerOptions.hold`."""
+        self._prefetch = prefetch
+        for consumer in self._proxies:
+            consumer.set_prefetch(max(1, prefetch // len(self._proxies)))
 
     def claim(
         self, partition: int, ranges: Sequence[tuple[int, int]], idle_ms: int, limit: int, counts: bool
@@ -178,6 +195,8 @@ class Attachment:
                 consumer.throttle(self._proxies[0].throttled)
                 consumer.pause(self._is_paused(number))
                 consumer.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
+                if self._prefetch:
+                    consumer.set_prefetch(max(1, self._prefetch // len(groups)))
 
     def pause(self) -> None:
         """Stop deliveries to this consumer until `resume` is called."""
@@ -241,30 +260,37 @@ class Attachment:
         for number, consumer in enumerate(self._proxies):
             consumer.pause(self._is_paused(number))
 
-    def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool) -> Loss:
+    def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool, keep: bool) -> Loss:
         blame = Blame.NONE if excused else Blame.SOLE
         if self._claims_uncounted:  # undoing such a delivery would undo that of the previous holder
             return Loss(blame)
         delivered = self._proxies[partition].delivered
         if seen is None:
             return Loss(blame, *delivered)
-        return Loss(Blame.ALL, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
+        blame = Blame.KEEP if keep else Blame.NONE if excused else Blame.ALL
+        return Loss(blame, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
 
     def detach(
-        self, *, cancelled: bool = False, seen: Mapping[int, Delivered] | None = None, excused: bool = False
+        self,
+        *,
+        cancelled: bool = False,
+        seen: Mapping[int, Delivered] | None = None,
+        excused: bool = False,
+        keep: bool = False,
     ) -> Promise[None]:
         """End the consumer and requeue its unacknowledged messages.
 
         `cancelled` means that the client asked for this. `seen` gives the last record that the application saw in
         each partition; later ones are requeued without raising their delivery count. `excused` means that the
-        broker ended the consumer, so nothing counts toward `max_deliveries`.
+        broker ended the consumer, so nothing counts toward `max_deliveries`. With `keep`, which needs `seen` and
+        `ConsumerOptions.hold`, the seen records stay leased until they are settled or this is called again.
         """
         on_detached = self.on_detached if not self._closed else None
         self._closed = True
         self._attachments.remove(self)
         done: Promise[None] = Promise()
         ends = [
-            consumer.close(cancelled=cancelled, loss=self._loss(number, seen, excused))
+            consumer.close(cancelled=cancelled, loss=self._loss(number, seen, excused, keep))
             for number, consumer in enumerate(self._proxies)
         ]
         left = len(ends)

@@ -8,13 +8,14 @@ from functools import partial
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.consumer import Attachment, Attachments
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
+from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.dispatch.consumer import DEFAULT_DISPATCH_OPTIONS, UNRANKED, DispatchOptions, LeasedRun
 from node.metadata.service import Metadata
 from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
@@ -41,6 +42,8 @@ class ConsumerOptions:
     """A consumer gets messages only while all consumers of higher priority are at their prefetch limit."""
     exclusive: bool = False
     """Whether this must be the queue's only consumer."""
+    hold: bool = False
+    """Consume as in AMQP: leases have no deadline, and consumers take turns record by record."""
 
 
 class ConsumerService:
@@ -61,7 +64,7 @@ class ConsumerService:
         self._resolver = resolver
         self._rpc = rpc
         self._tasks = tasks
-        self._consumer_router = consumer_router
+        self.router = consumer_router
         self._attachments = attachments
         self._shared = shared
         self._exclusives = exclusives
@@ -97,12 +100,12 @@ class ConsumerService:
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
         lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
         if self._metadata.catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
-            lease_ms = options.lease_ms
+            lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
             dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
         def consumer(number: int, group: int, count: int) -> ConsumerProxy:
             return ConsumerProxy(
-                self._consumer_router,
+                self.router,
                 group,
                 self._new_consumer_id(),
                 subscription,
@@ -133,6 +136,8 @@ class ConsumerService:
 
     def _check_options(self, topic: Topic, options: ConsumerOptions) -> None:
         """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
+        if options.hold:
+            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
         if options.priority or options.exclusive:
             check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         if isinstance(topic.settings, QueueSettings):

@@ -7,9 +7,10 @@ waiting on all of them if necessary, and then leases from one at a time so that 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
@@ -18,12 +19,14 @@ from node.broker.consumer import settle_command
 from node.broker.consumers import ConsumerOptions, ConsumerService
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
-from node.delivery.lease_owners import anonymous_owner
+from node.delivery.lease_owners import NO_DEADLINE_MS, anonymous_owner, node_owner
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.metadata.service import Metadata
 from node.partition.receive import ReceiveResult, single_active_error
+from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.rpc_client import NS_PER_MS, RpcClient
+from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from replication.runtime.actor import Promise, rejected
@@ -51,6 +54,8 @@ class ReceiveOptions:
     """Lease duration, or 0 for the queue's default."""
     wait_ms: int
     client: str
+    hold: bool = False
+    """Whether the leases have no deadline. The caller must settle them all, unless its node stops first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +65,10 @@ class ReceivedRecords:
     topic_id: int
     runs: dict[int, list[LeasedRun]]
     """Leased records by partition. Empty if none arrived in time."""
+    ready: int
+    """The number of records that are left and not leased."""
+    settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
+    """Settles records of this queue like `Attachment.settle_until_applied`."""
 
 
 class Receiver:
@@ -96,7 +105,11 @@ class Receiver:
                     raise single_active_error(topic.name)
             except PlaitError as error:
                 return rejected(error)
-            request = _Request(self._rpc, self._clock, topic, subscription, options)
+            owner, wanted = anonymous_owner(options.request_id), options
+            if options.hold:
+                owner = node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
+                wanted = replace(options, lease_ms=NO_DEADLINE_MS)
+            request = _Request(self._rpc, self._clock, self._consumers.router, topic, subscription, owner, wanted)
             promise = spawn_request(self._tasks, "receive", request.run())
             promise.when_abandoned(request.abandon)
             return promise
@@ -154,14 +167,22 @@ class _Request:
     """One attempt of a receive request, across the partitions of its topic."""
 
     def __init__(
-        self, rpc: RpcClient, clock: Clock, topic: Topic, subscription: str, options: ReceiveOptions
+        self,
+        rpc: RpcClient,
+        clock: Clock,
+        router: ConsumerRouter,
+        topic: Topic,
+        subscription: str,
+        owner: str,
+        options: ReceiveOptions,
     ) -> None:
         self._rpc = rpc
+        self._router = router
         self._clock = clock
         self._topic = topic
         self._subscription = subscription
         self._options = options
-        self._owner = anonymous_owner(options.request_id)
+        self._owner = owner
         self._deadline_ns = clock.monotonic_ns() + options.wait_ms * NS_PER_MS
         self._runs: dict[int, list[LeasedRun]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
@@ -179,9 +200,15 @@ class _Request:
                     await self._lease_from(available)
                     if available and not self._runs:
                         await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+        except PlaitError:
+            if self._options.hold and not self._abandoned:  # a lease whose response was lost would never end
+                self.abandon()
+            raise
         finally:
             self._abandon_calls()
-        return ReceivedRecords(self._topic.topic_id, self._runs)
+        ready = sum(call.value.ready for call in self._calls.values() if call.value is not None)
+        settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
+        return ReceivedRecords(self._topic.topic_id, self._runs, ready, settle)
 
     def abandon(self) -> None:
         """Stop waiting, and requeue the records, including any that are on their way to this node."""
@@ -258,7 +285,20 @@ class _Request:
             call.abandon()
 
     def _give_back(self, partition: int) -> None:
-        self._rpc.call(self._topic.groups[partition], CancelReceiveRpc(self._owner, self._options.attempt))
+        call = self._router.call_until_applied if self._options.hold else self._rpc.call
+        call(self._topic.groups[partition], CancelReceiveRpc(self._owner, self._options.attempt))
+
+
+def _settle_until_applied(
+    router: ConsumerRouter,
+    groups: Sequence[int],
+    subscription: str,
+    partition: int,
+    action: str,
+    items: Sequence[tuple[int, int, int]],
+) -> Promise[None]:
+    command = settle_command(subscription, action, 0, items)
+    return router.call_until_applied(groups[partition], SettleLeasesRpc(command))
 
 
 def _has_suspect(runs: Sequence[LeasedRun]) -> bool:

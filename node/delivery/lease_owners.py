@@ -2,15 +2,25 @@
 
 - A connection owner, `node.incarnation.number`, is an attached consumer. Its leases end with its connection.
 - An anonymous owner, `pull.<request id>`, is one receive request. Its leases end only at their deadline.
+- A node owner, `node.<node>.<incarnation>.<request id>`, is one receive request whose leases have no deadline.
+  They end when they are settled, or when the node restarts or dies.
 """
 
 from __future__ import annotations
 
 _ANONYMOUS = "pull."
+_NODE = "node."
+
+NO_DEADLINE_MS = 1 << 40
+"""The duration of a lease that ends only with its owner: about 35 years."""
 
 
 def anonymous_owner(request_id: str) -> str:
     return _ANONYMOUS + request_id
+
+
+def node_owner(node: int, incarnation: int, request_id: str) -> str:
+    return f"{_NODE}{node}.{incarnation}.{request_id}"
 
 
 def is_connection(owner: str) -> bool:
@@ -18,5 +28,7 @@ def is_connection(owner: str) -> bool:
 
 
 def connection_of(owner: str) -> tuple[int, ...]:
-    """Return (node, incarnation, number) for a connection owner, and an empty tuple for any other kind."""
+    """Return (node, incarnation, number) for a connection owner, the first two for a node owner, or else ()."""
+    if owner.startswith(_NODE):
+        return tuple(map(int, owner.split(".")[1:3]))
     return tuple(map(int, owner.split("."))) if is_connection(owner) else ()

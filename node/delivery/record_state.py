@@ -68,6 +68,8 @@ class Blame(IntEnum):
     """The consumer crashed or timed out: a record counts if the consumer held no other."""
     SOLE_SUSPECT = 3
     """Like SOLE, for a consumer of several partitions: only a suspected poison message counts."""
+    KEEP = 4
+    """The consumer was cancelled and keeps the leases of the records that it has seen. The others do not count."""
 
 
 class Loss(NamedTuple):

@@ -349,6 +349,13 @@ class SharedSubscription:
         """Requeue about `budget` offset ranges leased to a consumer, oldest first. Return the budget used."""
         window = self.window
         spent = 0
+        if loss.blame == Blame.KEEP:
+            for lease_id, first, last, _ in self.held_by(consumer, loss.seen_lease_id, loss.seen_offset):
+                if spent < budget:
+                    last, cost = window.chunk(first, last, budget - spent)
+                    self.return_(log_time_ms, [(lease_id, first, last)], count_delivery=False)
+                    spent += cost
+            return spent
         for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
             for low, high, state in window.runs_of_lease(lease, budget - spent):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from node.delivery.lease_owners import connection_of
+from node.delivery.lease_owners import NO_DEADLINE_MS, connection_of
 from node.dispatch.poison_isolation import Isolation
 from plait.wire.batch import RecordRun
 from plait.wire.errors import PlaitError
@@ -64,6 +64,11 @@ class Consumer:
     """Whether new leases are withheld because the client's prefetch buffer is full."""
     detached: bool = False
     isolation: Isolation = field(default_factory=Isolation)
+
+    @property
+    def holds(self) -> bool:
+        """Whether this is a consumer in the style of AMQP; see `ConsumerOptions.hold`."""
+        return self.lease_ms == NO_DEADLINE_MS
 
     @property
     def rank(self) -> tuple[int, int, tuple[int, ...]]:

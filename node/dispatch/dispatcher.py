@@ -31,6 +31,10 @@ UNREAD_BYTES_MAX = 4 << 20
 """A partition stops leasing records while more than about this many leased bytes wait to be read from disk."""
 GRANT_BYTES = 1 << 20
 """Maximum bytes assigned to one consumer at a time, estimated from the backlog's mean record size."""
+INTERLEAVE_RECORDS_MAX = 32
+"""Up to this many records are assigned one at a time to AMQP consumers. More are divided into ranges, which is
+cheaper than a lease for each record.
+"""
 
 
 @dataclass(slots=True)
@@ -297,6 +301,9 @@ class Dispatcher:
         grants: list[Grant],
     ) -> int:
         """Divide `available` records evenly among (consumer, credit) pairs, and return how many are left."""
+        if len(ready) > 1 and available <= INTERLEAVE_RECORDS_MAX and all(each.holds for each, _ in ready):
+            turns = [(each, 1) for turn in range(available) for each, credit in ready if credit > turn]
+            ready = turns[:available]
         for index, (consumer, credit) in enumerate(ready):
             left = min(credit, -(-available // (len(ready) - index)), grant_max)
             if left > 0 and pool.shared.window.suspects and not (left := self._isolate(pool, consumer, left)):

@@ -80,7 +80,7 @@ class LeaseExpiry:
         incarnation_of = self._context.leader_hints.min_live_incarnation
 
         def stale_nodes(consumers: Iterable[str]) -> set[int]:
-            owners = {connection_of(consumer)[:2] for consumer in consumers if is_connection(consumer)}
+            owners = {owner[:2] for owner in map(connection_of, consumers) if owner}
             return {node for node, incarnation in owners if incarnation < incarnation_of(node)}
 
         stale = stale_nodes(chain(self._state.usage.consumers, self._dispatcher.soft.holders()))

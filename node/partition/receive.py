@@ -38,6 +38,8 @@ class ReceiveResult(NamedTuple):
     runs: list[LeasedRun]
     available: bool = False
     """For a request with `max_records` 0, whether there are records to lease."""
+    ready: int = 0
+    """The number of records that are left in the partition and not leased."""
 
 
 @dataclass(slots=True)
@@ -198,7 +200,8 @@ class ReceiveHandler:
         self._remove(waiting)
         if waiting.surplus:
             self._release(request.owner, [Command.RELEASE, request.subscription, waiting.surplus])
-        request.promise.resolve(result)
+        ready = waiting.shared.backlog_records(self._state.next_offset) - waiting.shared.window.leased_count
+        request.promise.resolve(result._replace(ready=ready))
 
     def _abort(self, owner: str, error: PlaitError) -> None:
         waiting = self._waiting.get(owner)

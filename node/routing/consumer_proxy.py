@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
-from node.delivery.record_state import CRASHED, Loss
+from node.delivery.lease_owners import NO_DEADLINE_MS
+from node.delivery.record_state import CRASHED, Blame, Loss
 from node.dispatch.consumer import (
     DEFAULT_DISPATCH_OPTIONS,
     NOTHING_DELIVERED,
@@ -22,9 +23,9 @@ from node.dispatch.consumer import (
 )
 from node.partition.mailbox import Attach, Poll
 from node.replicas import Replicas
-from node.routing.remote_consumers import ATTACH, CHANNEL, DELIVERIES, FOREVER_MS, OPEN, PAUSE, THROTTLE
+from node.routing.remote_consumers import ATTACH, CHANNEL, DELIVERIES, FOREVER_MS, OPEN, PAUSE, PREFETCH, THROTTLE
 from node.routing.rpc_client import RPC_TIMEOUT_MS, RpcClient, is_transient, no_leader_error, search_timeout_error
-from node.rpc.base import post
+from node.rpc.base import Rpc, post
 from node.rpc.partition import ReleaseLeasesRpc
 from node.structures.reorder_buffer import ReorderBuffer
 from plait.wire.batch import RecordRun
@@ -36,6 +37,8 @@ from replication.runtime.environment import Clock, Tasks
 
 REATTACH_MS = 20_000
 """How long a consumer searches for a new leader before its client gets an error."""
+RETRY_MS = 100
+"""Pause before a request that must be applied is sent again."""
 NS_PER_MS = 1_000_000
 
 _Delivery = tuple[list[list[Any]], memoryview]
@@ -80,6 +83,7 @@ class ConsumerProxy:
         self._local: Consumer | None = None
         """The dispatcher's consumer, while attached or attaching to a local leader."""
         self._searching = False
+        self._release: tuple[bool, Loss] = False, CRASHED  # the arguments of `close`
 
     async def attach(self) -> None:
         """Attach to the partition's leader. Raises PlaitError."""
@@ -112,12 +116,24 @@ class ConsumerProxy:
         elif self.session is not None:
             self.session.throttle(self.number, throttled)
 
+    def set_prefetch(self, prefetch: int) -> None:
+        """Change the limit on unacknowledged records. Needs ACCOUNTING_FEATURE."""
+        self.prefetch = prefetch
+        if self._local is not None:
+            self._local.prefetch = prefetch
+            partition = self._router.replicas.partition_of(self.group)
+            if partition is not None:
+                partition.post(Poll(), always=True)
+        elif self.session is not None:
+            self.session.set_prefetch(self.number, prefetch)
+
     def close(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
         """Close the consumer. Resolves once its leases are released or the release is queued for retry.
 
         `cancelled` means that the client asked for this.
         """
         self.closed = True
+        self._release = cancelled, loss
         self._detach()
         return self._router.release_leases(self, cancelled, loss)
 
@@ -142,6 +158,9 @@ class ConsumerProxy:
             self._router.tasks.spawn(f"attach {self.consumer_id}", self._reattach)
         else:
             self._on_cancelled(error)
+
+    def call_until_applied(self, request: Rpc[Any]) -> Promise[None]:
+        return self._router.call_until_applied(self.group, request)
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> None:
         clock = self._router.clock
@@ -175,6 +194,8 @@ class ConsumerProxy:
             await self._search(search_ms)
         finally:
             self._searching = False
+        if self.closed and self.lease_ms == NO_DEADLINE_MS:  # the attach may have overtaken the release
+            self._router.release_leases(self, *self._release)
 
     async def _search(self, search_ms: int) -> None:
         clock, search = self._router.clock, LeaderSearch()
@@ -224,12 +245,14 @@ class ConsumerProxy:
     async def _attach_remote(self, node: int) -> None:
         session = self.session = self._router.session_with(node)
         session.consumers[self.number] = self
-        paused = self.paused
+        paused, prefetch = self.paused, self.prefetch
         self._set_attach_time(await session.attach(self))
         if paused is not self.paused:
             session.pause(self.number, self.paused)
         if self.throttled:
             session.throttle(self.number, True)
+        if prefetch != self.prefetch:
+            session.set_prefetch(self.number, self.prefetch)
 
 
 class _Session:
@@ -271,6 +294,9 @@ class _Session:
     def throttle(self, number: int, throttled: bool) -> None:
         """Tell the leader to stop or resume assigning messages to a consumer. Older nodes do not support this."""
         self._peers.call(self.node, CHANNEL, [THROTTLE, self.number, number, throttled], timeout_ms=RPC_TIMEOUT_MS)
+
+    def set_prefetch(self, number: int, prefetch: int) -> None:
+        self._peers.call(self.node, CHANNEL, [PREFETCH, self.number, number, prefetch], timeout_ms=RPC_TIMEOUT_MS)
 
     def receive(self, sequence: int, delivery: _Delivery) -> None:
         """Accept a delivery frame and dispatch all frames that are now in sequence."""
@@ -366,6 +392,9 @@ class ConsumerRouter:
 
     def release_leases(self, consumer: ConsumerProxy, cancelled: bool, loss: Loss) -> Promise[None]:
         """Ask the leader to release a consumer's leases, and queue a retry on failure."""
+        request = ReleaseLeasesRpc([consumer.consumer_id], cancelled, loss)
+        if loss.blame == Blame.KEEP:  # the queued retry would release all leases
+            return self.call_until_applied(consumer.group, request)
         done: Promise[None] = Promise()
 
         def on_result(pending: Promise[None]) -> None:
@@ -373,7 +402,29 @@ class ConsumerRouter:
                 self._retry_release(consumer.group, [consumer.consumer_id])
             done.resolve(None)
 
-        self._rpc.call(consumer.group, ReleaseLeasesRpc([consumer.consumer_id], cancelled, loss)).then(on_result)
+        self._rpc.call(consumer.group, request).then(on_result)
+        return done
+
+    def call_until_applied(self, group: int, request: Rpc[Any]) -> Promise[None]:
+        """Send a request that is harmless to repeat until a leader applies it.
+
+        Also resolves if the queue is deleted or this node stops, and never rejects.
+        """
+        done: Promise[None] = Promise()
+
+        def on_result(call: Promise[Any]) -> None:
+            error = call.error
+            failed = isinstance(error, PlaitError) and (error.retriable or error.unknown)
+            if failed and not self.stopped and not self.is_deleted(group):
+                self.tasks.spawn(f"retry/{group}", retry)
+            else:
+                done.resolve(None)
+
+        async def retry() -> None:
+            await self.clock.sleep_until(self.clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+            self._rpc.call(group, request).then(on_result)
+
+        self._rpc.call(group, request).then(on_result)
         return done
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:

@@ -27,7 +27,7 @@ CHANNEL = "consumers"
 """Peer channel for requests from the consumer's node to the leader."""
 DELIVERIES = "deliveries"
 """Peer channel for deliveries from the leader to the consumer's node."""
-OPEN, ATTACH, PAUSE, THROTTLE = 1, 2, 3, 4
+OPEN, ATTACH, PAUSE, THROTTLE, PREFETCH = 1, 2, 3, 4, 5
 DELIVERY_RUNS = 500
 """Maximum ranges of consecutive records per delivery frame, so that their metadata fits in the header."""
 DELIVERY_BYTES = 1 << 20
@@ -112,6 +112,14 @@ class Session(Actor):
             remote.consumer.throttled = throttled
             partition = self._replicas.partition_of(remote.group)
             if not throttled and partition is not None:
+                partition.post(Poll(), always=True)
+
+    def set_prefetch(self, number: int, prefetch: int) -> None:
+        remote = self._consumers.get(number)
+        if remote is not None:
+            remote.consumer.prefetch = prefetch
+            partition = self._replicas.partition_of(remote.group)
+            if partition is not None:
                 partition.post(Poll(), always=True)
 
     def close(self) -> None:
@@ -289,6 +297,10 @@ class RemoteConsumers:
             case [3 | 4 as kind, int(number), int(consumer), bool(on)]:
                 if session is not None and session.number == number:
                     (session.pause if kind == PAUSE else session.throttle)(consumer, on)
+                return resolved(([], ()))
+            case [5, int(number), int(consumer), int(prefetch)]:
+                if session is not None and session.number == number:
+                    session.set_prefetch(consumer, prefetch)
                 return resolved(([], ()))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 

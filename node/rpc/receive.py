@@ -68,17 +68,17 @@ class ReceiveRpc(BaseRpc):
             ]
             for lease_id, deliveries, run, isolation_ms in result.runs
         ]
-        return [result.available, rows], [leased.run.body for leased in result.runs]
+        return [result.available, rows, result.ready], [leased.run.body for leased in result.runs]
 
     @staticmethod
     def decode_response(fields: list[Any], payload: memoryview) -> ReceiveResult:
-        available, rows = fields
+        available, rows, ready = fields
         runs, at = [], 0
         for lease_id, deliveries, isolation_ms, length, base, base_ms, append_time, first, count in rows:
             run = RecordRun(base, base_ms, append_time, first, count, payload[at : at + length])
             runs.append(LeasedRun(lease_id, deliveries, run, isolation_ms))
             at += length
-        return ReceiveResult(runs, available)
+        return ReceiveResult(runs, available, ready)
 
 
 @dataclass(frozen=True, slots=True)
