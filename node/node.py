@@ -34,6 +34,7 @@ from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.consumer import Attachments
 from node.broker.dead_letter_drain import AutoDeleter, DeadLetterProbe
+from node.broker.direct_replies import DirectReplies
 from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.facade import Broker
@@ -423,6 +424,7 @@ class Node:
             lambda: metadata.replica.ready,
             metadata.submit_nowait,
             self._auto_deleter.delete,
+            is_up,
         )
         self._ephemeral_subscriptions = EphemeralSubscriptions(host, catalogue, self._auto_deleter.delete)
         self._feature_upgrader = FeatureUpgrader(host, catalogue, metadata.replica)
@@ -477,6 +479,7 @@ class Node:
             consumer_router,
             self._attachments,
             self._exclusives,
+            DirectReplies(peers, self.node_id),
             status,
             self._settings.limits,
         )
@@ -568,6 +571,7 @@ class Node:
 
     def _node_changed(self, node: int, up: bool) -> None:
         self.handover.node_changed(node)
+        self._exclusives.reconcile()
         self._leader_balancer.reconcile()
         self._controller.reconcile()
 

@@ -150,6 +150,7 @@ class Replicas:
                 self._drop_removed(group)
                 self.on_assignment(group)
             case DeleteTopic() if isinstance(value, Topic):
+                self._broadcast_commit()
                 self._close(value)
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 self._subscriptions_changed(self.partitions(value.topic_id) or {})

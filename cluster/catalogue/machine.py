@@ -37,10 +37,10 @@ from cluster.model.commands import (
     feature_of,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
-from cluster.model.features import ACTIVATION_FEATURE, FIRST_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, ACTIVATION_FEATURE, FIRST_FEATURE, check_features
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
-from cluster.model.topic_settings import Kind, Settings, settings_from
+from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
 from cluster.placement.placer import NodeLoad, metadata_voters, place
@@ -399,6 +399,8 @@ class Catalogue:
         groups = self._topics.allocate_groups(count)
         wanted, default = settings.replicas, self.settings.default_replicas
         loads = self._candidates(avoid)
+        if self.features_used >= ACCOUNTING_FEATURE:
+            loads = [load for load in loads if load.node == pinned_node(settings)] or loads
         for group in groups:
             self._assignments.put(group, initial_assignment(place(wanted, loads, default)))
         return groups

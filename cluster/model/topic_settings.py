@@ -5,6 +5,7 @@ Each field declares its default, validator and feature level. For limits, None m
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
@@ -18,6 +19,7 @@ from cluster.model.features import (
     FIRST_FEATURE,
 )
 from cluster.model.names import check_queue_name
+from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.names import NAME_BYTES_MAX
 
@@ -59,6 +61,8 @@ DURATION_MS_MAX = 2**53
 """Longest `delay_ms` and `message_ttl_ms` (285,000 years)."""
 QUANTITY_MAX = 2**60
 """Upper bound for numeric settings that have no specific maximum."""
+ATTRIBUTES_BYTES_MAX = 4_096
+"""Maximum size of the `attributes` of a topic or queue, as JSON."""
 
 UNCHANGEABLE = {
     "partitions": "use `resize` to add partitions",
@@ -74,6 +78,7 @@ CONNECTION = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}\.[!-~]{1,100}")
 """The format of a connection id: `node.incarnation.name`."""
 
 Check = Callable[[str, Any], Any]
+Attributes = Mapping[str, str | int | bool]
 
 
 def integer_check(low: int, high: int, unit: str, *, optional: bool = False) -> Check:
@@ -113,6 +118,23 @@ def _connection(name: str, value: Any) -> Any:
     if type(value) is not str or not CONNECTION.fullmatch(value):
         raise SettingInvalid(f"setting {name} must be true, false, or a connection id from a queue description")
     return value
+
+
+def _attributes(name: str, value: Any) -> Any:
+    if value is None:
+        return None
+    if type(value) is not dict or not all(map(_is_attribute, value, value.values())):
+        raise SettingInvalid(
+            f"setting {name} must map names to text, 64-bit whole numbers, true or false, not {value!r:.100}"
+        )
+    if (size_bytes := len(json.dumps(value))) > ATTRIBUTES_BYTES_MAX:
+        raise SettingInvalid(f"setting {name} has {size_bytes:,} bytes; at most {ATTRIBUTES_BYTES_MAX:,} fit")
+    return dict(sorted(value.items())) or None
+
+
+def _is_attribute(key: object, value: object) -> bool:
+    is_number = isinstance(value, int) and -(2**63) <= value < 2**63
+    return isinstance(key, str) and (is_number or isinstance(value, str))
 
 
 def check_optional_queue(name: str, value: Any) -> Any:
@@ -171,6 +193,8 @@ class TopicSettings:
         None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
+    attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
+    """What a gateway records about the declaration. The broker does not interpret it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -238,6 +262,10 @@ class QueueSettings:
     """Delete the queue after it has been unused for this long."""
     exclusive: str | None = _setting(None, _connection, EXTENDED_OPERATIONS_FEATURE)
     """The id of the owning connection. The queue is deleted when it closes. Clients pass True for their own."""
+    max_priority: int = _setting(PRIORITY_MAX, integer_check(0, PRIORITY_MAX, "levels"), ACCOUNTING_FEATURE)
+    """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
+    attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
+    """What a gateway records about the declaration. The broker does not interpret it."""
 
 
 Settings = TopicSettings | QueueSettings
@@ -249,6 +277,13 @@ def has_dead_letter_target(settings: Settings) -> bool:
     """Return whether a dead-letter queue or exchange is set."""
     routed = isinstance(settings, QueueSettings) and settings.dead_letter_exchange is not None
     return routed or settings.dead_letter is not None
+
+
+def pinned_node(settings: Settings) -> int:
+    """Return the node of the connection that owns an exclusive queue with one replica, and otherwise 0."""
+    if isinstance(settings, QueueSettings) and settings.exclusive and settings.replicas == 1:
+        return int(settings.exclusive.partition(".")[0])
+    return 0
 
 
 def check_kind(kind: str) -> Kind:

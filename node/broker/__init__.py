@@ -8,6 +8,7 @@ from node.broker.access.session import BrokerSession
 from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
+from node.broker.declared_queues import QueueStatus
 from node.broker.facade import Broker
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import (
@@ -76,6 +77,7 @@ __all__ = [
     "Position",
     "ProducerEpoch",
     "Published",
+    "QueueStatus",
     "ReceiveOptions",
     "ReceivedRecords",
     "RedriveProgress",

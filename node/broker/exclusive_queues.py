@@ -1,8 +1,9 @@
 """Deletes exclusive queues when the connection that owns them closes.
 
 Each node handles its own connections, and the catalogue leader handles those of dead or restarted nodes. Pending
-dead letters get a limited time to drain, because a reconnecting client may need the queue's name. All durable
-state is in the catalogue.
+dead letters get a limited time to drain, because a reconnecting client may need the queue's name. A queue whose
+only replica is on its owner's node is deleted soon after that node becomes unreachable, because it would block
+publishers. All durable state is in the catalogue.
 """
 
 from __future__ import annotations
@@ -12,14 +13,17 @@ from functools import partial
 from typing import Any
 
 from cluster.catalogue.machine import Catalogue
+from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
-from cluster.model.topic_settings import Settings
-from replication.runtime.actor import Actor, Host, Promise
+from cluster.model.topic_settings import Settings, pinned_node
+from replication.runtime.actor import Actor, Host, Promise, resolved
 
 RETRY_MS = 250
 """Interval between deletion attempts."""
 DRAIN_TIMEOUT_MS = 60_000
 """How long a closed connection's queues wait for their dead letters to drain."""
+UNREACHABLE_MS = 5_000
+"""How long a node may be unreachable before the exclusive queues that only it stores are deleted."""
 DELETES_MAX = 64
 """Maximum deletions in flight."""
 
@@ -36,6 +40,7 @@ class ExclusiveQueues(Actor):
         leads: Callable[[], bool],
         submit: Callable[[Command], Promise[Any]],
         delete_if_drained: Callable[[DeleteTopic], Promise[Any]],
+        is_up: Callable[[int], bool] = lambda node: True,
     ) -> None:
         """`identity` returns this node's (id, start count), and `leads` whether it leads the catalogue.
 
@@ -49,6 +54,11 @@ class ExclusiveQueues(Actor):
         self._leads = leads
         self._submit = submit
         self._delete_if_drained = delete_if_drained
+        self._is_up = is_up
+        self._unreachable: dict[str, int] = {}
+        """Connections of unreachable nodes, with the deadline for their pinned queues."""
+        self._waiters: dict[str, Promise[None]] = {}
+        """Closed connections that wait for their queues to be deleted."""
         self._open: dict[str, None] = {}
         """Open connections of this node that may own exclusive queues."""
         self._closed: dict[str, int] = {}
@@ -68,11 +78,18 @@ class ExclusiveQueues(Actor):
         self._open[name] = None
         return name
 
-    def end(self, client: str) -> None:
-        """Schedule the deletion of a closed connection's queues."""
+    def end(self, client: str) -> Promise[None]:
+        """Delete a closed connection's queues. Resolves when they are gone, or a deletion has to be retried."""
         name = self.owner_id(client)
         self._open.pop(name, None)
+        if name not in self._catalogue.exclusive_queues:
+            return resolved(None)
         self._check_owner(name)
+        return self._waiters.setdefault(name, Promise())
+
+    def is_closing(self, owner: str) -> bool:
+        """Return whether a connection is known to be closed, or its node is unreachable."""
+        return owner in self._closed or not self._is_up(_node_of(owner))
 
     def created(self, settings: Settings) -> None:
         """Schedule the deletion of a new exclusive queue if its connection closed while it was being created."""
@@ -89,24 +106,42 @@ class ExclusiveQueues(Actor):
         """Submit deletions for the queues of closed connections."""
         now_ns = self.host.clock.monotonic_ns()
         for name, until_ns in list(self._closed.items()):
-            delete = self._delete_if_drained if now_ns < until_ns else self._submit
             topics = self._catalogue.exclusive_queues.get(name)
             if not topics:
                 del self._closed[name]
+                self._wake(name)
                 continue
             for topic in list(topics.values()):
-                is_next = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried
-                if is_next and len(self._in_flight) < DELETES_MAX:
-                    self._in_flight[topic.topic_id] = self._tried[topic.topic_id] = None
-                    pending = delete(DeleteTopic(topic.name, topic.topic_id, 0))
-                    pending.then(partial(self._deleted, topic.topic_id))
+                self._delete(name, topic, self._delete_if_drained if now_ns < until_ns else self._submit)
+        for name, until_ns in list(self._unreachable.items()):
+            owned = self._catalogue.exclusive_queues.get(name, {}).values()
+            pinned = [topic for topic in owned if pinned_node(topic.settings)]
+            if not pinned or not self._leads() or self._is_up(_node_of(name)):
+                del self._unreachable[name]
+            elif now_ns >= until_ns:
+                for topic in pinned:
+                    self._delete(name, topic, self._submit)
         if len(self._in_flight) < DELETES_MAX:
             self._tried.clear()
-        if self._closed and not self.stopped:
+        if (self._closed or self._unreachable) and not self.stopped:
             self.host.alarm(now_ns + RETRY_MS * 1_000_000, self, None)
 
-    def _deleted(self, topic_id: int, _: Promise[Any]) -> None:
+    def _delete(self, owner: str, topic: Topic, submit: Callable[[DeleteTopic], Promise[Any]]) -> None:
+        is_next = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried
+        if is_next and len(self._in_flight) < DELETES_MAX:
+            self._in_flight[topic.topic_id] = self._tried[topic.topic_id] = None
+            submit(DeleteTopic(topic.name, topic.topic_id, 0)).then(partial(self._deleted, owner, topic.topic_id))
+
+    def _deleted(self, owner: str, topic_id: int, done: Promise[Any]) -> None:
         del self._in_flight[topic_id]  # the next round retries a failed deletion
+        if done.error is not None or owner not in self._catalogue.exclusive_queues:
+            self._wake(owner)
+        elif not self._in_flight:
+            self.post(None, always=True)
+
+    def _wake(self, owner: str) -> None:
+        if (waiter := self._waiters.pop(owner, None)) is not None:
+            waiter.resolve(None)
 
     def _check_owner(self, name: str) -> None:
         node, incarnation = (int(part) for part in name.split(".", 2)[:2])
@@ -117,3 +152,10 @@ class ExclusiveQueues(Actor):
         if is_closed and name not in self._closed:
             self._closed[name] = self.host.clock.monotonic_ns() + DRAIN_TIMEOUT_MS * 1_000_000
             self.post(None, always=True)
+        elif self._leads() and not self._is_up(node) and name not in self._unreachable:
+            self._unreachable[name] = self.host.clock.monotonic_ns() + UNREACHABLE_MS * 1_000_000
+            self.post(None, always=True)
+
+
+def _node_of(owner: str) -> int:
+    return int(owner.partition(".")[0])

@@ -15,6 +15,8 @@ from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer import Attachments
 from node.broker.consumer_groups import ConsumerGroups
 from node.broker.consumers import ConsumerService
+from node.broker.declared_queues import DeclaredQueues
+from node.broker.direct_replies import DirectReplies
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
@@ -58,6 +60,7 @@ class Broker:
         consumer_router: ConsumerRouter,
         attachments: Attachments,
         exclusives: ExclusiveQueues,
+        replies: DirectReplies,
         status: StatusService,
         limits: BatchLimits,
     ) -> None:
@@ -71,10 +74,12 @@ class Broker:
         self.access = AccessControl(metadata.catalogue, clock, lambda: self.auth.required)
         self.permissions = PermissionAdmin(metadata, tasks)
         self.exclusives = exclusives
+        self.replies = replies
         self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
         self.admin = TopicAdmin(
             metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions
         )
+        self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
         self.auth = Authenticator(metadata, tasks, clock)
         self.users = UserAdmin(metadata, tasks, clock)
         self.cluster = ClusterAdmin(metadata, tasks, status)

@@ -16,6 +16,7 @@ import structlog
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.model.commands import Command, Reassign, RemoveNode, SetLiveness
 from cluster.model.nodes import Node
+from cluster.model.topic_settings import pinned_node
 from cluster.placement.assignment import Assignment, Placement
 from cluster.placement.rebalance import ClusterLoad, is_obsolete, plan_metadata_reassignment, plan_reassignment
 from replication.runtime.actor import Actor, Host, Promise
@@ -161,7 +162,9 @@ class Controller(Actor):
         if group == METADATA_GROUP:
             return plan_metadata_reassignment(assignment, load)
         found = self._catalogue.partition_of(group)
-        return plan_reassignment(assignment, found[0].settings.replicas, load) if found is not None else None
+        if found is None or load.is_healthy(pinned_node(found[0].settings)):
+            return None
+        return plan_reassignment(assignment, found[0].settings.replicas, load)
 
     def _reassign(self, group: int, assignment: Assignment, places: list[Placement]) -> None:
         _logger.info("group is assigned anew", group=group, nodes=[place.node for place in places])

@@ -14,7 +14,7 @@ from typing import Any
 from cluster.catalogue.machine import ProducerBlock, Result, Value
 from cluster.catalogue.topics import Topic
 from cluster.model.nodes import Node
-from cluster.model.topic_settings import settings_from, settings_to_mapping
+from cluster.model.topic_settings import settings_from, settings_to_store
 from plait.wire.errors import BadRequest, PlaitError, from_wire
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
@@ -80,7 +80,7 @@ def _encode(result: Result) -> list[Any]:
         case Node() as node:
             return [result.version, "node", *astuple(node)]
         case Topic(topic_id, kind, name, settings, groups, created_ms):
-            values = settings_to_mapping(settings)
+            values = settings_to_store(settings)
             return [result.version, "topic", topic_id, kind, name, values, list(groups), created_ms]
         case ProducerBlock(first, last):
             return [result.version, "producers", first, last]

@@ -33,7 +33,7 @@ from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned
-from plait.wire.errors import BadRequest, Closed, OutcomeUnknown, Overloaded, PlaitError
+from plait.wire.errors import BadRequest, Closed, NotFound, OutcomeUnknown, Overloaded, PlaitError
 from replication.machine.interface import Proposal
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
@@ -195,6 +195,9 @@ class PublishHandler:
 
     def on_committed(self, publish: Publish, base_offset: int, log_time_ms: int, now_ns: int) -> None:
         """Acknowledge a committed batch to its producer. Call `tick` afterwards to admit waiting publishes."""
+        if self._state.usage.expired:  # the queue was found empty or unused before this batch arrived
+            self.on_failed(publish, NotFound(f"{self._name} is being deleted; nothing was stored"), now_ns)
+            return
         traffic = self.traffic
         traffic.batches += 1
         traffic.records += publish.header.count

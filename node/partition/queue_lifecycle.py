@@ -191,6 +191,13 @@ class QueueLifecycle:
 
     # Expiry and auto-delete
 
+    @property
+    def is_ending(self) -> bool:
+        """Whether the queue has expired, or is about to because its last consumer has cancelled."""
+        usage = self._state.usage
+        cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._cancelled_ms
+        return usage.expired or (cancelled and not self._attaching)
+
     def next_ms(self) -> int | None:
         """Return when to next check whether the queue is unused and should expire, or None for no check."""
         usage = self._state.usage

@@ -103,7 +103,7 @@ def resolve_attributes(
             last,
             deliver_at_ms if deliver_at_ms > log_time_ms else 0,
             expires_at_ms or 0,
-            delivery.priority,
+            min(delivery.priority, settings.max_priority),
             delivery.group,
             delivery.dedup,
             log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,

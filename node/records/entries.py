@@ -185,9 +185,12 @@ class Command(IntEnum):
     """(subscription, id, rules, dead-letter queue, catalogue version): like CONFIGURE and SET_DEAD_LETTER_TARGET,
     for a topic's subscription. Settings older than the current ones are ignored.
     """
+    EXPIRE_IF_EMPTY = 120
+    """(): mark the queue for deletion unless a record waits for delivery. Returns whether it is marked."""
 
 
 COMMANDS_SINCE: dict[int, int] = {
+    Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,
     Command.REJECT: ATTRIBUTES_FEATURE,
     Command.RELEASE: ACCOUNTING_FEATURE,
     Command.BEGIN_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,

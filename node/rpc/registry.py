@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from node.rpc import browse, groups, partition, receive, transactions
+from node.rpc import browse, groups, partition, queues, receive, transactions
 from node.rpc.base import Rpc
 
 _TYPES: tuple[type[Rpc[Any]], ...] = (
@@ -39,6 +39,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     receive.ReceiveRpc,
     receive.CancelReceiveRpc,
     receive.SettleReceivedRpc,
+    queues.QueueCountsRpc,
 )
 RPC_TYPES = {rpc.KIND: rpc for rpc in _TYPES}
 """RPC types by wire number. Never reuse a number; 0, 100 and 101 are taken by node/routing/rpc_server.py."""

@@ -11,6 +11,9 @@ from node.broker.admin import TopicAdmin
 from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer_groups import ConsumerGroups
 from node.broker.consumers import ConsumerService
+from node.broker.declared_queues import DeclaredQueues
+from node.broker.direct_replies import DirectReplies
+from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
 from node.broker.queue_admin import QueueAdmin
@@ -36,6 +39,8 @@ class Services(Protocol):
     admin: TopicAdmin
     cluster: ClusterAdmin
     consumers: ConsumerService
+    declared: DeclaredQueues
+    exclusives: ExclusiveQueues
     groups: ConsumerGroups
     offsets: CommittedOffsets
     permissions: PermissionAdmin
@@ -43,6 +48,7 @@ class Services(Protocol):
     queues: QueueAdmin
     reader: Reader
     receiver: Receiver
+    replies: DirectReplies
     subscriptions: TopicSubscriptions
     transactions: BrokerTransactions
     users: UserAdmin

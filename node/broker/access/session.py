@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.auth.principal import Principal
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
+from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
 from node.broker.access.groups import SessionGroups, SessionOffsets
 from node.broker.access.guard import Guard
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
@@ -30,6 +31,8 @@ class BrokerSession:
         self.permissions = SessionPermissions(broker, guard)
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)
+        self.declared = SessionDeclaredQueues(broker, guard)
+        self.replies = SessionReplies(broker, guard)
         self.subscriptions = SessionSubscriptions(broker, guard)
         self.publisher = SessionPublisher(broker, guard)
         self.reader = SessionReader(broker, guard)

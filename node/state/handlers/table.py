@@ -67,6 +67,7 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.ATTACH: usage.attach,
     Command.UNUSED: usage.unused,
     Command.TOUCH: usage.touch,
+    Command.EXPIRE_IF_EMPTY: usage.expire_if_empty,
     Command.BEGIN_TRANSACTION: lambda state, _, now_ms, *args: state.transactions.begin(now_ms, *args),
     Command.ACK_IN_TRANSACTION: lambda state, _, now_ms, *args: state.transactions.ack(*args),
     Command.END_TRANSACTION: lambda state, _, now_ms, *args: state.transactions.end(now_ms, *args),

@@ -15,3 +15,10 @@ def unused(state: State, _: int, log_time_ms: int, served_ms: int, limit_ms: int
 
 def touch(state: State, _: int, log_time_ms: int) -> bool:
     return state.usage.touch(log_time_ms)
+
+
+def expire_if_empty(state: State, _: int, log_time_ms: int) -> bool:
+    if all(each.backlog_records(state.next_offset) == each.window.leased_count for each in state.shared.values()):
+        state.usage.touch(log_time_ms)
+        state.usage.expired = True
+    return state.usage.expired

@@ -1,0 +1,228 @@
+"""Maps a RabbitMQ queue declaration to Plait's settings, and compares it with an existing queue. No I/O.
+
+Error texts are RabbitMQ's, because clients match them. Unknown arguments are ignored, as RabbitMQ ignores them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX
+from plait.wire.delivery import PRIORITY_MAX
+from plait.wire.errors import SettingInvalid
+
+ATTRIBUTE_PREFIX = "amqp."
+"""Prefix of the queue attributes that record the declaration."""
+DURATION_MS_MAX = 315_360_000_000
+"""RabbitMQ's longest TTL: ten years."""
+DELIVERY_LIMIT_DEFAULT = 20
+"""Redeliveries in a quorum queue that has a dead-letter exchange and no `x-delivery-limit`."""
+
+_INTEGERS = {
+    "x-message-ttl": (0, DURATION_MS_MAX),
+    "x-expires": (1, DURATION_MS_MAX),
+    "x-max-length": (0, 2**63 - 1),
+    "x-max-length-bytes": (0, 2**63 - 1),
+    "x-max-priority": (0, 255),
+    "x-delivery-limit": (-(2**63), 2**63 - 1),
+    "x-consumer-timeout": (0, DURATION_MS_MAX),
+}
+_CHOICES = {
+    "x-queue-type": (("classic", "quorum", "stream"), "unsupported_queue_type"),
+    "x-overflow": (("drop-head", "reject-publish"), "invalid_overflow"),
+}
+_TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age")
+ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, "x-single-active-consumer")
+"""The arguments that have an effect and are compared when a queue is declared again."""
+_STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes")
+_SETTING_OF = {
+    "x-message-ttl": "message_ttl_ms",
+    "x-expires": "expires_ms",
+    "x-max-length": "max_backlog_records",
+    "x-max-length-bytes": "max_backlog_bytes",
+    "x-max-priority": "max_priority",
+    "x-delivery-limit": "max_deliveries",
+    "x-overflow": "overflow",
+    "x-dead-letter-exchange": "dead_letter_exchange",
+    "x-dead-letter-routing-key": "dead_letter_routing_key",
+    "x-single-active-consumer": "single_active_consumer",
+}
+_STREAM_SETTING_OF = {"x-max-age": "retention_ms", "x-max-length-bytes": "retention_bytes"}
+_INTERVAL = re.compile(r"([0-9]{1,15})([YMDhms])")
+_UNIT_S = {"Y": 365 * 86_400, "M": 30 * 86_400, "D": 86_400, "h": 3_600, "m": 60, "s": 1}
+_TYPE_NAMES = {bool: "bool", int: "signedint", float: "double", str: "longstr", dict: "table", list: "array"}
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration:
+    """A valid queue declaration."""
+
+    label: str
+    """How errors name the queue."""
+    durable: bool
+    auto_delete: bool
+    arguments: Mapping[str, Any]
+    """The declared arguments that are in ARGUMENTS, and always `x-queue-type`."""
+
+    @property
+    def kind(self) -> str:
+        return "topic" if self.arguments["x-queue-type"] == "stream" else "queue"
+
+    def settings(self) -> dict[str, Any]:
+        """Return the settings of the queue or topic to create."""
+        declared = {"durable": self.durable, **self.arguments}
+        settings = self._stream_settings() if self.kind == "topic" else self._queue_settings()
+        return settings | {"attributes": {ATTRIBUTE_PREFIX + name: value for name, value in declared.items()}}
+
+    def check_equivalent(self, kind: str, settings: Mapping[str, Any]) -> None:
+        """Raise SettingInvalid if an existing queue or topic differs.
+
+        One that another protocol created only has to agree with the arguments that the declaration names.
+        """
+        declared = declared_arguments(settings)
+        self._compare("durable", self.durable, declared.get("durable", self.durable))
+        self._compare("auto_delete", self.auto_delete, settings.get("auto_delete", False))
+        if "durable" in declared:
+            for name in ARGUMENTS:
+                self._compare(name, self.arguments.get(name), declared.get(name))
+            return
+        if kind != self.kind:
+            self._compare(
+                "x-queue-type", self.arguments["x-queue-type"], "stream" if kind == "topic" else "quorum"
+            )
+        wanted = self.settings()
+        for name, setting in (_STREAM_SETTING_OF if kind == "topic" else _SETTING_OF).items():
+            if name in self.arguments and wanted[setting] != settings[setting]:
+                raise SettingInvalid(
+                    f"inequivalent arg '{name}' for {self.label}: received '{_text(self.arguments[name])}' "
+                    f"but its setting {setting} is {_text(settings[setting])}"
+                )
+
+    def _compare(self, name: str, received: Any, current: Any) -> None:
+        if received == current:
+            return
+        if received is None or current is None:
+            shown = [
+                "none" if value is None else f"the value '{_text(value)}' of type '{_type_name(value)}'"
+                for value in (received, current)
+            ]
+        else:
+            shown = [f"'{_text(value)}'" for value in (received, current)]
+        raise SettingInvalid(
+            f"inequivalent arg '{name}' for {self.label}: received {shown[0]} but current is {shown[1]}"
+        )
+
+    def _stream_settings(self) -> dict[str, Any]:
+        age = self.arguments.get("x-max-age")
+        return {"retention_ms": age and interval_ms(age), "retention_bytes": self._limit("x-max-length-bytes")}
+
+    def _queue_settings(self) -> dict[str, Any]:
+        get = self.arguments.get
+        is_quorum, dead_letters = get("x-queue-type") == "quorum", "x-dead-letter-exchange" in self.arguments
+        records, size_bytes = self._limit("x-max-length"), self._limit("x-max-length-bytes")
+        # Without a declared limit, the cluster's default limit must refuse messages instead of dropping them.
+        overflow = get("x-overflow", "drop-head" if records or size_bytes else "reject-publish")
+        evict = "dead-letter" if dead_letters else "drop-oldest"
+        redeliveries = get("x-delivery-limit", DELIVERY_LIMIT_DEFAULT if is_quorum and dead_letters else -1)
+        ttl_ms = get("x-message-ttl")
+        return {
+            "auto_delete": self.auto_delete,
+            # The leader leases a record in the millisecond in which it arrives, if a consumer is ready.
+            "message_ttl_ms": None if ttl_ms is None else max(1, ttl_ms),
+            "expires_ms": get("x-expires"),
+            "max_backlog_records": records,
+            "max_backlog_bytes": size_bytes,
+            "overflow": evict if overflow == "drop-head" else "refuse",
+            "max_priority": min(get("x-max-priority", PRIORITY_MAX if is_quorum else 0), PRIORITY_MAX),
+            "max_deliveries": redeliveries + 1 if 0 <= redeliveries < DELIVERIES_MAX else None,
+            "single_active_consumer": get("x-single-active-consumer", False),
+            "dead_letter_exchange": get("x-dead-letter-exchange"),
+            "dead_letter_routing_key": get("x-dead-letter-routing-key"),
+            "expired": "dead-letter" if dead_letters else "drop",
+        }
+
+    def _limit(self, name: str) -> int | None:
+        value = self.arguments.get(name)
+        return None if value is None else min(max(1, int(value)), QUANTITY_MAX)
+
+
+def parse_declaration(
+    name: str,
+    vhost: str,
+    arguments: Mapping[str, Any],
+    *,
+    durable: bool,
+    auto_delete: bool,
+    exclusive: bool = False,
+) -> Declaration:
+    """Validate a declaration. Raises SettingInvalid."""
+    label = f"queue '{name}' in vhost '{vhost}'"
+    known: dict[str, Any] = {"x-queue-type": "classic"}
+    for key in ARGUMENTS:
+        if key in arguments:
+            value = arguments[key]
+            known[key] = value.decode(errors="replace") if isinstance(value, bytes) else value
+            if problem := _problem(key, known[key]):
+                raise SettingInvalid(f"invalid arg '{key}' for {label}: {problem}")
+    if "x-dead-letter-routing-key" in known and "x-dead-letter-exchange" not in known:
+        raise SettingInvalid(
+            f"invalid arg 'x-dead-letter-routing-key' for {label}: routing_key_but_no_dlx_defined"
+        )
+    queue_type = known["x-queue-type"]
+    for key in known:
+        if key not in _STREAM_ARGUMENTS if queue_type == "stream" else key == "x-max-age":
+            raise SettingInvalid(f"invalid arg '{key}' for {label} of queue type rabbit_{queue_type}_queue")
+    for flag, is_set in (
+        ("auto-delete", auto_delete),
+        ("exclusive-owner", exclusive),
+        ("non-durable", not durable),
+    ):
+        if is_set and queue_type != "classic":
+            raise SettingInvalid(f"invalid property '{flag}' for {label}")
+    return Declaration(label, durable and not exclusive, auto_delete, known)
+
+
+def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `durable` and the arguments with which a queue was declared; nothing if not through AMQP."""
+    attributes = (settings.get("attributes") or {}).items()
+    return {
+        name.removeprefix(ATTRIBUTE_PREFIX): value
+        for name, value in attributes
+        if name.startswith(ATTRIBUTE_PREFIX)
+    }
+
+
+def interval_ms(text: str) -> int | None:
+    """Parse an interval such as "7D" or "30m". Return None if it is invalid."""
+    parsed = _INTERVAL.fullmatch(text)
+    return min(int(parsed[1]) * _UNIT_S[parsed[2]] * 1_000, QUANTITY_MAX) if parsed else None
+
+
+def _problem(name: str, value: Any) -> str:
+    """Return why an argument is invalid, or "" if it is valid."""
+    if name in _INTEGERS:
+        low, high = _INTEGERS[name]
+        if type(value) is not int:
+            return f'"expected integer, got {_type_name(value)}"'
+        if low <= value <= high:
+            return ""
+        return f"{{value_{'too_large' if value > high else 'negative' if value else 'zero'},{value}}}"
+    if type(value) is not (bool if name == "x-single-active-consumer" else str):
+        return f"{{unacceptable_type,{_type_name(value)}}}"
+    if name in _CHOICES and value not in _CHOICES[name][0]:
+        choices, problem = _CHOICES[name]
+        return f"{problem} {value!r:.40}; use one of {', '.join(choices)}"
+    if name == "x-max-age" and not interval_ms(str(value)):
+        return "invalid_max_age"
+    return ""
+
+
+def _type_name(value: Any) -> str:
+    return _TYPE_NAMES.get(type(value), "void" if value is None else type(value).__name__)
+
+
+def _text(value: Any) -> str:
+    return str(value).lower() if value is None or isinstance(value, bool) else str(value)

@@ -1,0 +1,55 @@
+"""A session's declared queues and direct replies. The broker's parts document the operations."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from node.broker.declared_queues import QueueStatus
+from node.broker.direct_replies import Deliver
+from node.broker.requests import map_result
+from replication.runtime.actor import Promise
+
+
+class SessionDeclaredQueues:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def status(self, name: str, client: str, touch: bool = False) -> Promise[QueueStatus | None]:
+        def localized(found: QueueStatus | None) -> QueueStatus | None:
+            return found and replace(found, settings=self._guard.names.unqualify_settings(found.settings))
+
+        return map_result(self._broker.declared.status(self._guard.visible_key(name), client, touch), localized)
+
+    def delete(self, name: str, topic_id: int, if_empty: bool) -> Promise[bool]:
+        key = self._guard.key("configure", name)
+        self._guard.log("delete", key)
+        return self._broker.declared.delete(key, topic_id, if_empty)
+
+    def register_owner(self, client: str) -> str:
+        """Return the value of the `exclusive` setting for a client's queues. Call `release` when it leaves."""
+        self._guard.require_login()
+        return self._broker.exclusives.begin(client)
+
+    def release(self, client: str) -> Promise[None]:
+        """Delete a client's exclusive queues."""
+        return self._broker.exclusives.end(client)
+
+
+class SessionReplies:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._replies = broker.replies
+        self._guard = guard
+
+    def open(self, token: str, deliver: Deliver) -> str:
+        self._guard.shared_key("write", "reply address", "reply-to")  # a requester publishes its requests
+        return self._replies.open(self._guard.names.name, token, deliver)
+
+    def close(self, address: str) -> None:
+        self._replies.close(self._guard.names.name, address)
+
+    def send(self, address: str, reply: bytes) -> Promise[bool]:
+        self._guard.require_producer()
+        return self._replies.send(self._guard.names.name, address, reply)

@@ -1,0 +1,67 @@
+"""Direct replies: messages that go straight to a waiting client on any node, without a queue.
+
+A reply is not stored, so it is delivered at most once. An address is `node.token`; knowing it is the permission
+to send to it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from node.broker.requests import map_result
+from plait.wire.errors import BadRequest
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise, resolved
+
+CHANNEL = "replies"
+SEND_TIMEOUT_MS = 5_000
+_ADDRESS = re.compile(r"([0-9]{1,9})\..+")
+
+Deliver = Callable[[bytes], bool]
+"""Passes a reply to its client, and returns False if the client cannot take it."""
+
+
+class DirectReplies:
+    """This node's reply addresses, and delivery to those of all nodes (`Broker.replies`)."""
+
+    def __init__(self, peers: Peers, node_id: int) -> None:
+        self._peers = peers
+        self._node_id = node_id
+        self._receivers: dict[tuple[str, str], Deliver] = {}  # by namespace and address
+        peers.serve(CHANNEL, self._serve)
+
+    def open(self, namespace: str, token: str, deliver: Deliver) -> str:
+        """Start receiving replies, and return their address. `token` must be unique and hard to guess."""
+        address = f"{self._node_id}.{token}"
+        self._receivers[namespace, address] = deliver
+        return address
+
+    def close(self, namespace: str, address: str) -> None:
+        self._receivers.pop((namespace, address), None)
+
+    def send(self, namespace: str, address: str, reply: bytes) -> Promise[bool]:
+        """Send a reply, and resolve with whether its client took it. An empty one only checks the address.
+
+        Rejects if the address's node is reachable but the reply could not be sent or was not confirmed.
+        """
+        parsed = _ADDRESS.fullmatch(address)
+        node = int(parsed[1]) if parsed else self._node_id
+        if node == self._node_id:
+            return resolved(self._deliver(namespace, address, reply))
+        if not self._peers.is_up(node):
+            return resolved(False)
+        pending = self._peers.call(node, CHANNEL, [namespace, address], [reply], SEND_TIMEOUT_MS)
+        return map_result(pending, lambda response: bool(response[0][0]))
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        match head:
+            case [str(namespace), str(address)]:
+                return resolved(([self._deliver(namespace, address, bytes(payload))], ()))
+        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+
+    def _deliver(self, namespace: str, address: str, reply: bytes) -> bool:
+        deliver = self._receivers.get((namespace, address))
+        return deliver is not None and (not reply or deliver(reply))
