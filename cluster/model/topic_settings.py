@@ -222,7 +222,7 @@ class QueueSettings:
     dead_letter_exchange: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
     """The exchange in the queue's namespace that routes its dead letters; "" is the default exchange.
 
-    As with `dead_letter`, expired and evicted messages go there only if `expired` and `overflow` are "dead-letter".
+    Expired and evicted messages go there only if `expired` and `overflow` are "dead-letter".
     """
     dead_letter_routing_key: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
     """The routing key for `dead_letter_exchange`. None keeps each message's own routing keys."""
