@@ -1,44 +1,17 @@
-"""Exchange bindings, indexed by source and by destination.
-
-All fields together identify a binding, so its canonical encoding is both its key and its snapshot row.
-"""
+"""Exchange bindings, indexed by source and by destination."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 
 import cbor2
 
-from cluster.model.field_tables import Arguments
+from cluster.exchanges.binding import Binding
+from cluster.exchanges.matchers import MATCHERS, Matcher
 from plait.wire.errors import LimitReached
 
 BINDINGS_MAX = 50_000
 """Maximum bindings per cluster, across all virtual hosts."""
-
-
-@dataclass(frozen=True, slots=True)
-class Binding:
-    """A route from an exchange to a queue, topic or exchange."""
-
-    host: str
-    source: str
-    to: str
-    """The destination type: "queue" (which includes topics) or "exchange"."""
-    destination: str
-    """The qualified name of a queue or topic, or an exchange in the same virtual host."""
-    routing_key: str
-    arguments: Arguments = field(default_factory=dict, hash=False)
-
-    def key(self) -> bytes:
-        """Return the canonical encoding that identifies the binding."""
-        row = [self.host, self.source, self.to, self.destination, self.routing_key, self.arguments]
-        return cbor2.dumps(row, canonical=True)
-
-    @property
-    def destination_key(self) -> tuple[str, ...]:
-        """The key for finding bindings by destination: (queue name,) or (virtual host, exchange name)."""
-        return (self.destination,) if self.to == "queue" else (self.host, self.destination)
 
 
 class Bindings:
@@ -48,6 +21,7 @@ class Bindings:
         self._by_key: dict[bytes, Binding] = {}
         self._by_source: dict[tuple[str, str], dict[bytes, Binding]] = {}
         self._by_destination: dict[tuple[str, ...], dict[bytes, Binding]] = {}
+        self._matchers: dict[tuple[str, str], Matcher] = {}  # built on first use; dropped with the last binding
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -57,6 +31,20 @@ class Bindings:
 
     def from_exchange(self, host: str, exchange: str) -> list[Binding]:
         return list(self._by_source.get((host, exchange), {}).values())
+
+    def has_source(self, host: str, exchange: str) -> bool:
+        return (host, exchange) in self._by_source
+
+    def matcher(self, host: str, exchange: str, matching: str) -> Matcher:
+        """Return the matcher for the bindings of an exchange whose matching type is `matching`."""
+        source = host, exchange
+        matcher = self._matchers.get(source)
+        if matcher is None:
+            matcher = MATCHERS[matching]()
+            for key, binding in self._by_source.get(source, {}).items():
+                matcher.add(key, binding)
+                self._matchers[source] = matcher
+        return matcher
 
     def to_exchange(self, host: str, exchange: str) -> list[Binding]:
         return list(self._by_destination.get((host, exchange), {}).values())
@@ -85,6 +73,8 @@ class Bindings:
         self._by_key[key] = binding
         self._by_source.setdefault((binding.host, binding.source), {})[key] = binding
         self._by_destination.setdefault(binding.destination_key, {})[key] = binding
+        if matcher := self._matchers.get((binding.host, binding.source)):
+            matcher.add(key, binding)
 
     def remove(self, binding: Binding) -> bool:
         """Remove a binding and return whether it existed."""
@@ -93,8 +83,11 @@ class Bindings:
             return False
         source, destination = (binding.host, binding.source), binding.destination_key
         del self._by_source[source][key], self._by_destination[destination][key]
+        if matcher := self._matchers.get(source):
+            matcher.remove(key, binding)
         if not self._by_source[source]:
             del self._by_source[source]
+            self._matchers.pop(source, None)
         if not self._by_destination[destination]:
             del self._by_destination[destination]
         return True
@@ -108,7 +101,7 @@ class Bindings:
         return list(self._by_key)
 
     def restore(self, encoded: Sequence[bytes]) -> None:
-        for index in (self._by_key, self._by_source, self._by_destination):
+        for index in (self._by_key, self._by_source, self._by_destination, self._matchers):
             index.clear()
         for each in encoded:
             self._store(each, Binding(*cbor2.loads(each)))

@@ -12,23 +12,26 @@ from typing import Any
 
 import cbor2
 
-from cluster.exchanges.bindings import Binding, Bindings
+from cluster.exchanges.binding import Binding
+from cluster.exchanges.bindings import Bindings
+from cluster.exchanges.matchers import MATCH, MATCHERS, MATCHES
 from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.field_tables import Arguments, check_short_text, encode_arguments
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
 
 EXCHANGES_MAX = 10_000
 """Maximum client-declared exchanges per cluster, across all virtual hosts."""
-TYPES = ("direct", "fanout", "topic", "headers")
+DELAYED_TYPE = "x-delayed-message"
+"""The type of an exchange that delays each message by its `x-delay` header."""
+DELAYED_MATCHING = "x-delayed-type"
+"""Argument of a delayed exchange that names the type by which it routes."""
+TYPES = (*MATCHERS, DELAYED_TYPE)
 DEFAULT_EXCHANGE = ""
 """The exchange that implicitly binds every queue by its name and accepts no other bindings."""
 RESERVED_PREFIX = "amq."
 """Name prefix of built-in exchanges."""
 ALTERNATE_EXCHANGE = "alternate-exchange"
-"""Argument naming the exchange for unroutable messages. No other argument is compared on redeclaration."""
-MATCH = "x-match"
-"""Binding argument of a headers exchange that says whether all or any headers must match."""
-MATCHES = ("all", "any", "all-with-x", "any-with-x")
+"""Argument naming the exchange for unroutable messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,11 @@ class Exchange:
     def alternate(self) -> str:
         """The exchange that receives unroutable messages, or an empty string if there is none."""
         return str(self.arguments.get(ALTERNATE_EXCHANGE, ""))
+
+    @property
+    def matching(self) -> str:
+        """The type by which the exchange matches bindings."""
+        return str(self.arguments.get(DELAYED_MATCHING)) if self.type == DELAYED_TYPE else self.type
 
 
 PREDECLARED = {
@@ -120,7 +128,7 @@ class Exchanges:
         found = self.find(command.host, command.name)
         if found.name in PREDECLARED:
             raise NameInvalid(f"exchange {found.name!r} is built in and cannot be deleted")
-        if command.if_unused and self.bindings.from_exchange(found.host, found.name):
+        if command.if_unused and self.bindings.has_source(found.host, found.name):
             raise InUse(f"exchange {found.name!r} has bindings; it was not deleted")
         self._remove_bindings(self._remove_exchange(found))
         return True
@@ -132,7 +140,7 @@ class Exchanges:
         """
         source = self._check_endpoints(command)
         check_short_text("routing key", command.routing_key)
-        if source.type == "headers" and command.arguments.get(MATCH, "all") not in MATCHES:
+        if source.matching == "headers" and command.arguments.get(MATCH, "all") not in MATCHES:
             raise BadRequest(
                 f"argument {MATCH} is {command.arguments[MATCH]!r:.60}: use one of {', '.join(MATCHES)}; "
                 "nothing was bound"
@@ -194,7 +202,7 @@ class Exchanges:
             if (
                 source is not None
                 and source.auto_delete
-                and not self.bindings.from_exchange(source.host, source.name)
+                and not self.bindings.has_source(source.host, source.name)
             ):
                 waiting += self._remove_exchange(source)
 
@@ -217,6 +225,10 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
             f"exchange {command.name!r} has the unknown type {command.type!r:.60}: use one of {', '.join(TYPES)}"
         )
     encode_arguments(command.arguments)
+    if command.type == DELAYED_TYPE and command.arguments.get(DELAYED_MATCHING) not in tuple(MATCHERS):
+        raise BadRequest(
+            f"exchange {command.name!r} needs the argument {DELAYED_MATCHING}: use one of {', '.join(MATCHERS)}"
+        )
     alternate: Any = command.arguments.get(ALTERNATE_EXCHANGE, "")
     if not isinstance(alternate, str):
         raise BadRequest(f"argument {ALTERNATE_EXCHANGE} must be an exchange name, not {alternate!r:.60}")
@@ -233,7 +245,7 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
 
 
 def _check_same(found: Exchange, requested: Exchange) -> None:
-    fields = ("type", "durable", "auto_delete", "internal", "alternate")
+    fields = ("type", "durable", "auto_delete", "internal", "alternate", "matching")
     pairs = [(name, getattr(found, name), getattr(requested, name)) for name in fields]
     differing = [
         f"{name} is {current!r}, not {declared!r}" for name, current, declared in pairs if current != declared

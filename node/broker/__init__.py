@@ -9,6 +9,7 @@ from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
 from node.broker.declared_queues import QueueStatus
+from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.facade import Broker
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import (
@@ -50,11 +51,13 @@ __all__ = [
     "LEASE_MS_MAX",
     "NO_LIMIT",
     "Attachment",
+    "BindingInfo",
     "Broker",
     "BrokerSession",
     "ClusterStatus",
     "ConsumerOptions",
     "Decision",
+    "ExchangeInfo",
     "Fetched",
     "Grant",
     "GroupAssignment",

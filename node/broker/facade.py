@@ -17,6 +17,8 @@ from node.broker.consumer_groups import ConsumerGroups
 from node.broker.consumers import ConsumerService
 from node.broker.declared_queues import DeclaredQueues
 from node.broker.direct_replies import DirectReplies
+from node.broker.exchange_publisher import ExchangePublisher
+from node.broker.exchanges import ExchangeAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
@@ -85,6 +87,8 @@ class Broker:
         self.cluster = ClusterAdmin(metadata, tasks, status)
         self.queues = QueueAdmin(metadata, resolver, rpc, tasks)
         self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)
+        self.exchanges = ExchangeAdmin(metadata, tasks, forwarder.peers)
+        self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, limits)
         self.reader = Reader(metadata, resolver, rpc)
         self.consumers = ConsumerService(
             metadata, resolver, rpc, tasks, consumer_router, attachments, self.subscriptions, exclusives

@@ -13,6 +13,8 @@ from node.broker.consumer_groups import ConsumerGroups
 from node.broker.consumers import ConsumerService
 from node.broker.declared_queues import DeclaredQueues
 from node.broker.direct_replies import DirectReplies
+from node.broker.exchange_publisher import ExchangePublisher
+from node.broker.exchanges import ExchangeAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
@@ -41,6 +43,8 @@ class Services(Protocol):
     consumers: ConsumerService
     declared: DeclaredQueues
     exclusives: ExclusiveQueues
+    exchange_publisher: ExchangePublisher
+    exchanges: ExchangeAdmin
     groups: ConsumerGroups
     offsets: CommittedOffsets
     permissions: PermissionAdmin

@@ -5,6 +5,7 @@ from __future__ import annotations
 from cluster.auth.principal import Principal
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
+from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.groups import SessionGroups, SessionOffsets
 from node.broker.access.guard import Guard
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
@@ -35,6 +36,7 @@ class BrokerSession:
         self.replies = SessionReplies(broker, guard)
         self.subscriptions = SessionSubscriptions(broker, guard)
         self.publisher = SessionPublisher(broker, guard)
+        self.exchanges = SessionExchanges(broker, guard)
         self.reader = SessionReader(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)
         self.receiver = SessionReceiver(broker, guard)

@@ -1,0 +1,33 @@
+"""A binding. All fields together identify it, so its canonical encoding is both its key and its snapshot row."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import cbor2
+
+from cluster.model.field_tables import Arguments
+
+
+@dataclass(frozen=True, slots=True)
+class Binding:
+    """A route from an exchange to a queue, topic or exchange."""
+
+    host: str
+    source: str
+    to: str
+    """The destination type: "queue" (which includes topics) or "exchange"."""
+    destination: str
+    """The qualified name of a queue or topic, or an exchange in the same virtual host."""
+    routing_key: str
+    arguments: Arguments = field(default_factory=dict, hash=False)
+
+    def key(self) -> bytes:
+        """Return the canonical encoding that identifies the binding."""
+        row = [self.host, self.source, self.to, self.destination, self.routing_key, self.arguments]
+        return cbor2.dumps(row, canonical=True)
+
+    @property
+    def destination_key(self) -> tuple[str, ...]:
+        """The key for finding bindings by destination: (queue name,) or (virtual host, exchange name)."""
+        return (self.destination,) if self.to == "queue" else (self.host, self.destination)

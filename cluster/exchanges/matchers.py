@@ -1,0 +1,150 @@
+"""One matcher per exchange type. Each indexes the bindings of one exchange and is updated binding by binding."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Protocol
+
+from cluster.exchanges.binding import Binding
+
+HeaderValues = Mapping[str, bytes | None]
+MATCH = "x-match"
+"""Binding argument of a headers exchange that says whether all or any headers must match."""
+MATCHES = ("all", "any", "all-with-x", "any-with-x")
+
+
+class Matcher(Protocol):
+    """`key` is the result of `Binding.key`."""
+
+    def add(self, key: bytes, binding: Binding) -> None: ...
+
+    def remove(self, key: bytes, binding: Binding) -> None: ...
+
+    def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]: ...
+
+
+class FanoutMatcher:
+    def __init__(self) -> None:
+        self._bindings: dict[bytes, Binding] = {}
+
+    def add(self, key: bytes, binding: Binding) -> None:
+        self._bindings[key] = binding
+
+    def remove(self, key: bytes, binding: Binding) -> None:
+        del self._bindings[key]
+
+    def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]:
+        return self._bindings.values()
+
+
+class DirectMatcher:
+    def __init__(self) -> None:
+        self._by_routing_key: dict[str, dict[bytes, Binding]] = {}
+
+    def add(self, key: bytes, binding: Binding) -> None:
+        self._by_routing_key.setdefault(binding.routing_key, {})[key] = binding
+
+    def remove(self, key: bytes, binding: Binding) -> None:
+        bindings = self._by_routing_key[binding.routing_key]
+        del bindings[key]
+        if not bindings:
+            del self._by_routing_key[binding.routing_key]
+
+    def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]:
+        return self._by_routing_key.get(routing_key, {}).values()
+
+
+class _TrieNode:
+    __slots__ = ("bindings", "children", "repeats")
+
+    def __init__(self, repeats: bool) -> None:
+        self.repeats = repeats
+        """Whether the node stands for "#"."""
+        self.children: dict[str, _TrieNode] = {}
+        self.bindings: dict[bytes, Binding] = {}
+
+
+class TopicMatcher:
+    """A trie of pattern words, run as a nondeterministic automaton: each word visits a node at most once."""
+
+    def __init__(self) -> None:
+        self._root = _TrieNode(False)
+
+    def add(self, key: bytes, binding: Binding) -> None:
+        node = self._root
+        for word in _words(binding.routing_key):
+            if word not in node.children:
+                node.children[word] = _TrieNode(word == "#")
+            node = node.children[word]
+        node.bindings[key] = binding
+
+    def remove(self, key: bytes, binding: Binding) -> None:
+        words, path = _words(binding.routing_key), [self._root]
+        for word in words:
+            path.append(path[-1].children[word])
+        del path[-1].bindings[key]
+        while words and not (path[-1].bindings or path[-1].children):
+            path.pop()
+            del path[-1].children[words.pop()]
+
+    def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]:
+        active: dict[_TrieNode, None] = {}
+        _activate(active, self._root)
+        for word in _words(routing_key):
+            previous, active = active, {}
+            for node in previous:
+                if node.repeats:
+                    _activate(active, node)
+                _activate(active, node.children.get(word))
+                _activate(active, node.children.get("*"))
+        return [binding for node in active for binding in node.bindings.values()]
+
+
+def _words(routing_key: str) -> list[str]:
+    return routing_key.split(".") if routing_key else []
+
+
+def _activate(active: dict[_TrieNode, None], node: _TrieNode | None) -> None:
+    """Add a node and the "#" nodes that follow it, since they may match no word."""
+    while node is not None and node not in active:
+        active[node] = None
+        node = node.children.get("#")
+
+
+class HeadersMatcher:
+    """Compares values as text, because record headers have no types. A null argument matches any value."""
+
+    def __init__(self) -> None:
+        self._rules: dict[bytes, tuple[Binding, bool, list[tuple[str, bytes | None]]]] = {}
+
+    def add(self, key: bytes, binding: Binding) -> None:
+        mode = binding.arguments.get(MATCH, "all")
+        expected = [
+            (name, _header_value(value))
+            for name, value in binding.arguments.items()
+            if name != MATCH and (mode.endswith("-with-x") or not name.startswith("x-"))
+        ]
+        self._rules[key] = binding, mode.startswith("all"), expected
+
+    def remove(self, key: bytes, binding: Binding) -> None:
+        del self._rules[key]
+
+    def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]:
+        for binding, needs_all, expected in self._rules.values():
+            found = (name in headers and value in (None, headers[name]) for name, value in expected)
+            if all(found) if needs_all else any(found):
+                yield binding
+
+
+def _header_value(argument: Any) -> bytes | None:
+    if argument is None or isinstance(argument, bytes):
+        return argument
+    return (str(argument).lower() if isinstance(argument, bool) else str(argument)).encode()
+
+
+MATCHERS: dict[str, type[Matcher]] = {
+    "direct": DirectMatcher,
+    "fanout": FanoutMatcher,
+    "topic": TopicMatcher,
+    "headers": HeadersMatcher,
+}

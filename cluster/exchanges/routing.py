@@ -1,0 +1,41 @@
+"""Follow a message through exchanges to the queues and topics that receive it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from cluster.exchanges.matchers import HeaderValues
+from cluster.exchanges.table import DELAYED_TYPE, Exchange, Exchanges
+
+
+@dataclass(slots=True)
+class Route:
+    destinations: dict[str, bool] = field(default_factory=dict)
+    """The key of each queue or topic, and whether the message reached it through a delayed exchange."""
+    reads_headers: bool = False
+    """Whether other headers could give another route."""
+
+
+def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], headers: HeaderValues) -> Route:
+    """Route a message from any exchange but the default one. Each exchange is visited once, so cycles end."""
+    found = Route()
+    seen, visits = {start.name}, [(start, False)]
+    for exchange, was_delayed in visits:  # grows during the loop
+        delayed = was_delayed or exchange.type == DELAYED_TYPE
+        matching = exchange.matching
+        found.reads_headers |= matching == "headers"
+        matcher = exchanges.bindings.matcher(exchange.host, exchange.name, matching)
+        keys = routing_keys if matching in ("direct", "topic") else ("",)
+        bindings = [binding for key in keys for binding in matcher.match(key, headers)]
+        onward = [exchange.alternate] if exchange.alternate and not bindings else []
+        for binding in bindings:
+            if binding.to == "queue":
+                found.destinations.setdefault(binding.destination, delayed)
+            else:
+                onward.append(binding.destination)
+        for name in onward:
+            if name not in seen and (following := exchanges.get(start.host, name)) is not None:
+                seen.add(name)
+                visits.append((following, delayed))
+    return found

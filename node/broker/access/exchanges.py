@@ -1,0 +1,199 @@
+"""A session's exchanges and bindings, with RabbitMQ's permission rules. `ExchangeAdmin` documents the changes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from cluster.exchanges.table import DEFAULT_EXCHANGE
+from node.broker.access.control import RIGHTS, Right
+from node.broker.access.guard import Guard
+from node.broker.access.namespace import ESCAPE
+from node.broker.access.services import Services
+from node.broker.exchange_publisher import Plan
+from node.broker.exchange_router import Destinations, existing, find_destinations, find_exchange
+from node.broker.exchanges import BindingInfo, ExchangeInfo
+from node.broker.requests import map_result
+from plait.wire.batch import read_headers
+from plait.wire.builder import Headers
+from plait.wire.errors import NotFound, PermissionDenied, PlaitError
+from replication.runtime.actor import Promise, rejected, resolved
+
+DEFAULT_EXCHANGE_ALIAS = "amq.default"
+"""The name of the default exchange in permissions."""
+PLANS_CACHED = 256
+"""Maximum (exchange, routing key) pairs whose destinations a session caches."""
+
+
+class SessionExchanges:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+        self._namespace = guard.names.name
+        self._catalogue = guard.catalogue
+        self._plans: dict[tuple[str, str], Plan] = {}
+        self._version = -1  # the catalogue version of the plans, which covers permissions too
+
+    def declare(self, exchange: ExchangeInfo) -> Promise[None]:
+        self._require("configure", exchange.name)
+        alternate = exchange.arguments.get("alternate-exchange")
+        if alternate and isinstance(alternate, str):
+            self._require("read", exchange.name)
+            self._require("write", alternate)
+        return self._broker.exchanges.declare(self._namespace, exchange)
+
+    def delete(self, name: str, if_unused: bool = False) -> Promise[None]:
+        self._require("configure", name)
+        return self._broker.exchanges.delete(self._namespace, name, if_unused)
+
+    def bind(self, binding: BindingInfo) -> Promise[None]:
+        binding = self._authorized(binding)
+        return self._broker.exchanges.bind(self._namespace, binding)
+
+    def unbind(self, binding: BindingInfo) -> Promise[None]:
+        binding = self._authorized(binding)
+        return self._broker.exchanges.unbind(self._namespace, binding)
+
+    def describe(self, name: str) -> Promise[ExchangeInfo]:
+        if not self._may(name, *RIGHTS):
+            self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
+        return self._broker.exchanges.describe(self._namespace, name)
+
+    def names(self) -> Promise[list[ExchangeInfo]]:
+        """List the exchanges on which the user has any right."""
+        self._guard.require_login()
+        listed = self._broker.exchanges.names(self._namespace)
+        return map_result(listed, lambda found: [each for each in found if self._may(each.name, *RIGHTS)])
+
+    def bindings(self, source: str) -> Promise[list[BindingInfo]]:
+        self._require("read", source)
+        unqualify = self._guard.names.unqualify
+
+        def localized(found: list[BindingInfo]) -> list[BindingInfo]:
+            return [replace(b, destination=unqualify(b.destination)) if b.to == "queue" else b for b in found]
+
+        return map_result(self._broker.exchanges.bindings(self._namespace, source), localized)
+
+    def publish(
+        self,
+        exchange: str,
+        routing_key: str,
+        value: bytes | None,
+        headers: Headers | bytes,
+        client: str,
+        *,
+        key: bytes | None = None,
+        more_keys: Sequence[str] = (),
+    ) -> Promise[int]:
+        """Route a message. Resolve to the number of copies once all are committed, or to 0 if it is unroutable.
+
+        `headers` are pairs, or faster, the result of `packed_headers`. `more_keys` are more routing keys (CC and
+        BCC). Messages of one `client` keep their order, and are stored even if it disconnects. Never raises:
+        rejects with NotFound for a missing exchange, PermissionDenied (also for an internal exchange),
+        RecordTooLarge, BadRequest or BatchInvalid if nothing was stored, or else with the first error of a copy.
+        """
+        publisher = self._broker.exchange_publisher
+        try:
+            plan = self._plans.get((exchange, routing_key))
+            if plan is None or more_keys or self._version != self._catalogue.version:
+                plan = self._plan(exchange, routing_key, more_keys, headers)
+            if plan is not None and client not in publisher.held:
+                return publisher.publish(plan, value, key, headers, client)
+        except PlaitError as error:
+            return rejected(error)
+        retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys)
+        return publisher.when_current(client, len(value or b"") + len(headers), retry)
+
+    def _publish_now(
+        self,
+        exchange: str,
+        routing_key: str,
+        value: bytes | None,
+        headers: Headers | bytes,
+        client: str,
+        key: bytes | None,
+        more_keys: Sequence[str],
+    ) -> Promise[int]:
+        try:
+            plan = self._plan(exchange, routing_key, more_keys, headers, is_current=True)
+            if plan is None:
+                return resolved(0)
+            return self._broker.exchange_publisher.publish(plan, value, key, headers, client)
+        except PlaitError as error:
+            return rejected(error)
+
+    def _plan(
+        self,
+        exchange: str,
+        routing_key: str,
+        more_keys: Sequence[str],
+        headers: Headers | bytes,
+        is_current: bool = False,
+    ) -> Plan | None:
+        """Authorize and route. Return None if a name is unknown and the local catalogue may be behind."""
+        routing_keys = [routing_key, *more_keys]
+        if exchange == DEFAULT_EXCHANGE:
+            keys = {self._default_destination(name): None for name in routing_keys}
+            found = Destinations(existing(self._catalogue, list(keys)))
+            if len(found.topics) < len(keys) and not is_current:
+                return None
+        elif (routed := self._route(exchange, routing_keys, headers)) is not None:
+            found = routed
+        elif is_current:
+            raise NotFound(f"there is no exchange {exchange!r:.300}; nothing was stored: declare it first")
+        else:
+            return None
+        plan = self._broker.exchange_publisher.plan(
+            found, exchange, routing_key if exchange or more_keys else None
+        )
+        if not (more_keys or found.reads_headers) and (exchange or found.topics):
+            if self._version != self._catalogue.version or len(self._plans) >= PLANS_CACHED:
+                self._plans, self._version = {}, self._catalogue.version
+            self._plans[exchange, routing_key] = plan
+        return plan
+
+    def _route(self, exchange: str, routing_keys: Sequence[str], headers: Headers | bytes) -> Destinations | None:
+        self._require("write", exchange)
+        start = find_exchange(self._catalogue, self._namespace, exchange)
+        if start is not None and start.internal:
+            raise PermissionDenied(
+                f"exchange {exchange!r} is internal; nothing was stored: publish to one that routes to it",
+                internal=True,
+            )
+        route = partial(find_destinations, self._catalogue, self._namespace, exchange, routing_keys)
+        found = route({})
+        if found is not None and found.reads_headers:
+            pairs = read_headers(headers) if isinstance(headers, bytes) else headers
+            return route({name: None if value is None else bytes(value) for name, value in pairs})
+        return found
+
+    def _default_destination(self, name: str) -> str:
+        """Return the key of a queue that the user may write to through the default exchange."""
+        guard = self._guard
+        key = guard.names.qualify(name)
+        is_local = guard.names.owner(key)[0] == self._namespace
+        if not (is_local and self._may(DEFAULT_EXCHANGE, "write")):
+            guard.require("write", key)
+        return key
+
+    def _authorized(self, binding: BindingInfo) -> BindingInfo:
+        """Check the rights for a binding, and return it with a destination queue's key."""
+        self._require("read", binding.source)
+        if binding.to == "queue":
+            return replace(binding, destination=self._guard.key("write", binding.destination))
+        self._require("write", binding.destination)
+        return binding
+
+    def _require(self, right: Right, exchange: str) -> None:
+        if not self._may(exchange, right):
+            self._guard.refuse(f"{right} permission on exchange {exchange or DEFAULT_EXCHANGE_ALIAS!r:.300}")
+
+    def _may(self, exchange: str, *rights: Right) -> bool:
+        """An exchange belongs to the session's namespace, even if its name begins with another one."""
+        names = self._guard.names
+        key = names.prefix + (exchange or DEFAULT_EXCHANGE_ALIAS)
+        if not names.prefix and names.owner(key) != ("", key):
+            key = ESCAPE + key
+        return self._guard.is_granted(key, *rights)

@@ -1,0 +1,190 @@
+"""The publish path for single messages: validate one, and queue a copy for each of its destinations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+from zlib import crc32
+
+from cluster.model.topic_settings import record_limit_bytes
+from node.broker.exchange_router import Destinations
+from node.metadata.service import Metadata
+from node.routing.accumulator import WAITING_BYTES_MAX, WAITING_MESSAGE_BYTES, Accumulator, Accumulators
+from node.routing.publish_forwarder import QUEUE_RETRY_MS, PublishForwarder
+from plait.wire.batch import BatchLimits, packed_headers, read_headers
+from plait.wire.builder import Headers
+from plait.wire.checks import NO_KEY, check_header_count, too_large
+from plait.wire.delivery import DELAY, TIME_MS_MAX, read_delivery
+from plait.wire.errors import BadRequest, BatchInvalid, Overloaded, PlaitError
+from plait.wire.partitioning import partition_for_key
+from plait.wire.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
+from plait.wire.varint import read_varint, varint
+from replication.runtime.actor import Promise, rejected, resolved
+from replication.runtime.environment import Tasks
+
+HEADERS_CACHED = 512
+"""Maximum distinct header blocks that a node remembers as valid."""
+CACHED_HEADER_BYTES_MAX = 1_024
+
+
+class Target(NamedTuple):
+    partitions: list[Accumulator]
+    record_limit_bytes: int
+    needs_key: bool
+    delayed: bool
+
+
+class Plan(NamedTuple):
+    """What publishing to one exchange with one routing key does. Valid until the catalogue changes."""
+
+    targets: list[Target]
+    route_headers: tuple[tuple[str, bytes], ...]
+    """The headers that record the exchange and routing key."""
+    packed_route_headers: bytes
+    """Their encoding, without the count."""
+
+
+Deferred = Callable[[], Promise[int]]
+
+
+class ExchangePublisher:
+    """Publishes single messages (`Broker.exchange_publisher`). A session's `exchanges.publish` routes them."""
+
+    def __init__(self, metadata: Metadata, tasks: Tasks, forwarder: PublishForwarder, limits: BatchLimits) -> None:
+        self._metadata = metadata
+        self._tasks = tasks
+        self._limits = limits
+        self._accumulators = Accumulators(forwarder, limits.max_batch_bytes)
+        self._valid_headers: dict[bytes, bytes] = {}
+        self.held: dict[str, list[tuple[Deferred, int, Promise[int]]]] = {}
+        """By client, the messages that wait for the catalogue to catch up, with their sizes."""
+        self._held_bytes = 0
+
+    def plan(self, destinations: Destinations, exchange: str, routing_key: str | None) -> Plan:
+        """`routing_key` is None if it is the name of the only destination."""
+        targets = [
+            Target(
+                [self._accumulators.of(topic, partition) for partition in range(len(topic.groups))],
+                record_limit_bytes(topic.settings, self._limits.max_record_bytes),
+                "compact" in getattr(topic.settings, "cleanup", ""),
+                topic.name in destinations.delayed,
+            )
+            for topic in destinations.topics
+        ]
+        headers = [(EXCHANGE, exchange.encode())] if exchange else []
+        if routing_key is not None:
+            headers.append((ROUTING_KEY, routing_key.encode(errors="surrogateescape")))
+        return Plan(targets, tuple(headers), packed_headers(headers)[1:])
+
+    def publish(
+        self, plan: Plan, value: bytes | None, key: bytes | None, headers: Headers | bytes, client: str
+    ) -> Promise[int]:
+        """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
+        targets = plan.targets
+        if not targets:
+            return resolved(0)
+        packed = self._valid_headers.get(headers) if type(headers) is bytes else None
+        if packed is None:
+            packed = self._checked(headers)
+        content_bytes = len(value or b"") + len(key or b"")
+        if plan.route_headers:
+            count, start = (packed[0] >> 1, 1) if packed[0] < 0x80 else read_varint(packed, 0)
+            packed = varint(count + len(plan.route_headers)) + packed[start:] + plan.packed_route_headers
+        size_bytes = content_bytes + len(packed)
+        delayed = packed
+        for partitions, limit_bytes, needs_key, is_delayed in targets:
+            if size_bytes > limit_bytes:
+                raise too_large("message", size_bytes, limit_bytes)
+            if needs_key and key is None:
+                raise BatchInvalid(f"the message for {partitions[0].topic.name} {NO_KEY}; nothing was stored")
+            if is_delayed:
+                delayed = _with_delay(packed) if delayed is packed else delayed
+                if delayed is not packed and partitions[0].topic.kind != "queue":
+                    raise BadRequest(
+                        f"{partitions[0].topic.name} is a topic, which cannot delay messages; nothing was stored: "
+                        f"bind a queue, or omit {EXCHANGE_DELAY}"
+                    )
+        copies: list[Promise[int]] = []
+        for partitions, _, _, is_delayed in targets:
+            accumulator = partitions[0 if len(partitions) == 1 else _partition(key, client, len(partitions))]
+            copies.append(accumulator.add(client, value, key, delayed if is_delayed else packed, size_bytes))
+        return copies[0] if len(copies) == 1 else _total(copies)
+
+    def _checked(self, headers: Headers | bytes) -> bytes:
+        """Validate and encode headers. Those that record an earlier route are dropped."""
+        pairs = read_headers(headers) if isinstance(headers, bytes) else headers
+        check_header_count(len(pairs))
+        read_delivery(pairs)
+        kept = [pair for pair in pairs if pair[0] != EXCHANGE and pair[0] != ROUTING_KEY]
+        if not isinstance(headers, bytes):
+            return packed_headers(kept)
+        packed = headers if len(kept) == len(pairs) else packed_headers(kept)
+        if len(headers) <= CACHED_HEADER_BYTES_MAX:
+            if len(self._valid_headers) >= HEADERS_CACHED:
+                self._valid_headers.clear()
+            self._valid_headers[headers] = packed
+        return packed
+
+    def when_current(self, client: str, size_bytes: int, publish: Deferred) -> Promise[int]:
+        """Call `publish` after the local catalogue has caught up, and after the client's earlier held messages."""
+        size_bytes += WAITING_MESSAGE_BYTES
+        if client not in self.held:
+            self.held[client] = []
+            self._tasks.spawn("broker/route", self._release, client)
+        elif self._held_bytes > WAITING_BYTES_MAX:
+            message = "too many messages are waiting to be routed; the message was not stored; try again"
+            return rejected(Overloaded(message, reason="producer_queue", retry_after_ms=QUEUE_RETRY_MS))
+        promise: Promise[int] = Promise()
+        self.held[client].append((publish, size_bytes, promise))
+        self._held_bytes += size_bytes
+        return promise
+
+    async def _release(self, client: str) -> None:
+        while held := self.held[client]:
+            self.held[client] = []  # these arrive after the read barrier starts, so they need the next one
+            failure = None
+            try:
+                await self._metadata.read_barrier()
+            except PlaitError as error:
+                failure = error
+            for publish, size_bytes, promise in held:
+                self._held_bytes -= size_bytes
+                published = publish()
+                if failure is not None and published.done and not published.value:
+                    promise.reject(failure)  # the destination may exist after all
+                else:
+                    published.then(promise.complete_from)
+        del self.held[client]
+
+
+def _partition(key: bytes | None, client: str, count: int) -> int:
+    """Messages without a key stay in their client's partition, and so in order."""
+    return crc32(client.encode()) % count if key is None else partition_for_key(key, count)
+
+
+def _with_delay(packed: bytes) -> bytes:
+    """Turn `x-delay` into a delivery option. As in RabbitMQ, anything but a positive number means no delay."""
+    headers = read_headers(packed)
+    delay = (dict(headers).get(EXCHANGE_DELAY) or b"").partition(b".")[0]
+    if not delay.isdigit() or len(delay) > len(str(TIME_MS_MAX)) or not 0 < int(delay) <= TIME_MS_MAX:
+        return packed
+    return packed_headers([(DELAY, delay), *headers])
+
+
+def _total(copies: list[Promise[int]]) -> Promise[int]:
+    """Wait for all copies, then resolve to the number stored or reject with the first error."""
+    promise: Promise[int] = Promise()
+    left = len(copies)
+
+    def on_done(_: Promise[int]) -> None:
+        nonlocal left
+        left -= 1
+        if not left:
+            try:
+                promise.resolve(sum(copy.result() for copy in copies))
+            except Exception as error:
+                promise.reject(error)
+
+    for copy in copies:
+        copy.then(on_done)
+    return promise

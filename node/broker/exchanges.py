@@ -1,0 +1,151 @@
+"""Exchange and binding administration (`Broker.exchanges`). A completed change is on every connected node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct
+
+from cluster.exchanges.binding import Binding
+from cluster.exchanges.table import Exchange
+from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.field_tables import check_short_text, encode_arguments
+from node.broker.requests import spawn_request
+from node.broker.visibility import CatalogueVisibility
+from node.metadata.service import Metadata
+from plait.wire.errors import NotFound
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
+
+
+class ExchangeInfo(Struct, frozen=True):
+    name: str
+    type: str = "direct"
+    durable: bool = True
+    auto_delete: bool = False
+    internal: bool = False
+    arguments: dict[str, Any] = {}
+
+
+class BindingInfo(Struct, frozen=True):
+    source: str
+    destination: str
+    to: str = "queue"
+    """The destination type: "queue" (which includes topics) or "exchange"."""
+    routing_key: str = ""
+    arguments: dict[str, Any] = {}
+
+
+class ExchangeAdmin:
+    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers) -> None:
+        self._metadata = metadata
+        self._tasks = tasks
+        self._definitions = metadata.catalogue.definitions
+        self._visibility = CatalogueVisibility(metadata, tasks, peers)
+
+    def declare(self, namespace: str, exchange: ExchangeInfo) -> Promise[None]:
+        """Create an exchange unless an equal one exists.
+
+        Fails with NameInvalid, BadRequest, LimitReached or AlreadyExists.
+        """
+        check_short_text("exchange name", exchange.name)
+        encode_arguments(exchange.arguments)
+
+        def command(host: str) -> DeclareExchange | None:
+            found = self._definitions.exchanges.get(host, exchange.name)
+            if exchange.name and found is not None and _exchange_info(found) == exchange:
+                return None
+            flags = exchange.durable, exchange.auto_delete, exchange.internal
+            return DeclareExchange(host, exchange.name, exchange.type, *flags, exchange.arguments, 0)
+
+        return spawn_request(self._tasks, "declare exchange", self._change(namespace, command))
+
+    def delete(self, namespace: str, name: str, if_unused: bool) -> Promise[None]:
+        """Delete an exchange, if it exists, and its bindings. Fails with NameInvalid or InUse."""
+        check_short_text("exchange name", name)
+        change = self._remove(namespace, lambda host: DeleteExchange(host, name, if_unused, 0))
+        return spawn_request(self._tasks, "delete exchange", change)
+
+    def bind(self, namespace: str, binding: BindingInfo) -> Promise[None]:
+        """Add a binding unless it exists. Fails with NotFound, NameInvalid, BadRequest or LimitReached."""
+        fields = _checked_fields(binding)
+
+        def command(host: str) -> Bind | None:
+            exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
+            return None if exists else Bind(host, *fields, 0)
+
+        return spawn_request(self._tasks, "bind", self._change(namespace, command))
+
+    def unbind(self, namespace: str, binding: BindingInfo) -> Promise[None]:
+        """Remove a binding if it exists. Fails with NameInvalid or BadRequest."""
+        fields = _checked_fields(binding)
+        return spawn_request(self._tasks, "unbind", self._remove(namespace, lambda host: Unbind(host, *fields, 0)))
+
+    def describe(self, namespace: str, name: str) -> Promise[ExchangeInfo]:
+        async def describe() -> ExchangeInfo:
+            return _exchange_info(self._definitions.exchanges.find(await self._host(namespace), name))
+
+        return spawn_request(self._tasks, "describe exchange", describe())
+
+    def names(self, namespace: str) -> Promise[list[ExchangeInfo]]:
+        """List the exchanges, sorted by name."""
+
+        async def names() -> list[ExchangeInfo]:
+            return [_exchange_info(each) for each in self._definitions.exchanges.all(await self._host(namespace))]
+
+        return spawn_request(self._tasks, "list exchanges", names())
+
+    def bindings(self, namespace: str, source: str) -> Promise[list[BindingInfo]]:
+        """List the bindings of an exchange in creation order. Fails with NotFound."""
+
+        async def bindings() -> list[BindingInfo]:
+            host = await self._host(namespace)
+            self._definitions.exchanges.find(host, source)
+            return [
+                BindingInfo(source, each.destination, each.to, each.routing_key, dict(each.arguments))
+                for each in self._definitions.exchanges.bindings.from_exchange(host, source)
+            ]
+
+        return spawn_request(self._tasks, "list bindings", bindings())
+
+    async def _host(self, namespace: str) -> str:
+        """Bring the local catalogue up to date and return the virtual host of a namespace."""
+        await self._metadata.read_barrier()
+        host = self._definitions.hosts.of_namespace(namespace)
+        if host is None:
+            raise NotFound(
+                f"namespace {namespace!r} is not registered, so it has no exchanges; nothing was done: run "
+                f"`plait namespace create {namespace}`"
+            )
+        return host.name
+
+    async def _change(
+        self, namespace: str, command_for: Callable[[str], DeclareExchange | DeleteExchange | Bind | Unbind | None]
+    ) -> None:
+        """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
+        command = command_for(await self._host(namespace))
+        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        if command is not None:
+            await self._metadata.submit_nowait(command).wait()
+        await self._visibility.wait()
+
+    async def _remove(self, namespace: str, command_for: Callable[[str], DeleteExchange | Unbind]) -> None:
+        with suppress(NotFound):
+            await self._change(namespace, command_for)
+
+
+def _exchange_info(found: Exchange) -> ExchangeInfo:
+    flags = found.durable, found.auto_delete, found.internal
+    return ExchangeInfo(found.name, found.type, *flags, dict(found.arguments))
+
+
+def _checked_fields(binding: BindingInfo) -> tuple[str, str, str, str, dict[str, Any]]:
+    """Return a binding's fields in the order of the commands. Checking them here keeps junk out of the log."""
+    check_short_text("exchange name", binding.source)
+    check_short_text("routing key", binding.routing_key)
+    encode_arguments(binding.arguments)
+    return binding.source, binding.to, binding.destination, binding.routing_key, binding.arguments

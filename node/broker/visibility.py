@@ -1,0 +1,50 @@
+"""Wait until the other nodes have applied the catalogue changes that this node has applied."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from node.broker.requests import spawn_request
+from node.metadata.service import CATCH_UP_MS, Metadata
+from plait.wire.errors import BadRequest, PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise, resolved
+from replication.runtime.environment import Tasks
+
+CHANNEL = "catalogue-version"
+"""Peer channel whose request is [version]. Needs feature level 6."""
+
+
+class CatalogueVisibility:
+    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers) -> None:
+        self._metadata = metadata
+        self._tasks = tasks
+        self._peers = peers
+        self._confirmed: dict[int, int] = {}  # the version that each node is known to have
+        peers.serve(CHANNEL, self._serve)
+
+    async def wait(self) -> None:
+        """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""
+        version = self._metadata.catalogue.version
+        calls = {
+            node: self._peers.call(node, CHANNEL, [version], timeout_ms=CATCH_UP_MS)
+            for node in self._peers.nodes_up()
+            if node != self._metadata.node_id and self._confirmed.get(node, 0) < version
+        }
+        for node, call in calls.items():
+            with suppress(PlaitError):
+                await call.wait()
+                self._confirmed[node] = version
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if len(head) != 1 or type(head[0]) is not int:
+            raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        if self._metadata.catalogue.version >= head[0]:
+            return resolved(([], []))
+        return spawn_request(self._tasks, "catch up", self._catch_up())
+
+    async def _catch_up(self) -> Response:
+        await self._metadata.read_barrier()
+        return [], []
