@@ -1,7 +1,7 @@
 """Startup and graceful shutdown of the broker process.
 
-Startup configures the process, starts HTTP, opens the node, starts the native gateway and writes the ready file.
-Shutdown transfers leaderships, then stops the gateway, the node and HTTP.
+Startup configures the process, starts HTTP, opens the node, starts the gateways and writes the ready file.
+Shutdown transfers leaderships, then stops the gateways, the node and HTTP.
 
 The server packages are in plait/_server when installed and in the repository root in a checkout. Only the broker
 process adds that directory to `sys.path`.
@@ -42,6 +42,7 @@ from plait.config.settings import (
 from plait.wire.addresses import PORT_MAX, join_address
 
 if TYPE_CHECKING:
+    from gateways.common.listener import Listener
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import Health
     from node.node import Node, NodeSettings
@@ -65,9 +66,12 @@ M_MMAP_THRESHOLD = -3
 WILDCARD_HOSTS = ("0.0.0.0", "::")
 """Wildcard hosts, which can be bound but not advertised."""
 
+AMQP_PORT = 5672
+
 Address = tuple[str, int]
 HTTP = "http"
-"""Value of `OSError.filename` that attributes a bind error to the HTTP listener."""
+LISTENERS = (HTTP, "native", "amqp")
+"""Values of `OSError.filename` that attribute a bind error to a listener."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +91,12 @@ class Addresses:
     """Peer addresses of the bootstrap nodes, by node ID."""
     node_id: int
     join: Sequence[Address]
+    amqp: Address | None = None
+
+    @property
+    def clients(self) -> dict[str, Address]:
+        """The listen address of each enabled client protocol."""
+        return {"native": self.native} | ({"amqp": self.amqp} if self.amqp else {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,11 +135,10 @@ def plan_startup(settings: Settings) -> StartupPlan:
     client, peer = client_certificate(settings), peer_certificate(settings)
     peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
     tls = client is not None
-    listeners = [
-        # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
-        native_listener(addresses.native, tls, tls or bool(settings.admin_password_file)),
-        peer_listener(addresses.peer, bool(secret) or peers_verified),
-    ]
+    # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
+    authenticated = tls or bool(settings.admin_password_file)
+    listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.clients.items()]
+    listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
     if addresses.http is not None:
         listeners.append(http_listener(addresses.http, tls))
     warnings = check_exposure(listeners, settings.insecure, resolve_host)
@@ -144,8 +153,9 @@ def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool)
 
     if plan.client_certificate is not None:
         authenticated = has_users or (bool(settings.tls_client_ca) and settings.tls_client_auth != "optional")
-        listener = native_listener(plan.addresses.native, True, authenticated)
-        for warning in check_exposure([listener], settings.insecure, resolve_host):
+        clients = plan.addresses.clients.items()
+        listeners = [native_listener(address, True, authenticated, name) for name, address in clients]
+        for warning in check_exposure(listeners, settings.insecure, resolve_host):
             structlog.get_logger("plait.serve").warning("not guarded", why=warning)
 
 
@@ -175,7 +185,14 @@ def find_addresses(settings: Settings) -> Addresses:
         dict(enumerate(initial, start=1)) if initial else None,
         initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
         join,
+        _protocol_address("amqp", settings.amqp, (native[0], AMQP_PORT) if settings.all_protocols else None),
     )
+
+
+def _protocol_address(setting: str, text: str, default: Address | None) -> Address | None:
+    if text == "off":
+        return None
+    return _parse_address(setting, text) if text else default
 
 
 def _parse_address(setting: str, text: str) -> Address:
@@ -286,21 +303,39 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             )
             check_authentication(settings, plan, node.broker.auth.required)
             gateway = NativeGateway(tls.for_clients("native"), node.broker, *plan.addresses.native, limits)
-            native = join_address(*await gateway.start())
-            nursery.start_soon(gateway.run, name="native gateway")
+            gateways: list[Listener] = [gateway]
+            if plan.addresses.amqp is not None:
+                from gateways.amqp.server import AmqpGateway
+
+                gateways.append(AmqpGateway(tls.for_clients("amqp"), node.broker, *plan.addresses.amqp, limits))
+            listening = {each.protocol: await _listen(each, plan) for each in gateways}
+            for each in gateways:
+                each.siblings = gateways
+                nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node
             metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
             _enable_gc()
-            _announce(settings, node, native, http)
+            _announce(settings, node, listening | {"http": http})
             await _run_until_signal(signals, node.removed.wait)
             health.stage = STOPPING
             nursery.start_soon(_force_exit_on_sigint, signals)
             _remove_ready_file(settings)
             await node.hand_over()
-            await gateway.stop()
+            async with trio.open_nursery() as stopping:
+                for each in gateways:
+                    stopping.start_soon(each.stop)
             await node.close()
             nursery.cancel_scope.cancel()
+
+
+async def _listen(gateway: Listener, plan: StartupPlan) -> str:
+    """Bind a gateway and return its address. Raises OSError."""
+    try:
+        return join_address(*await gateway.start())
+    except OSError as error:
+        endpoint = join_address(*plan.addresses.clients[gateway.protocol])
+        raise OSError(error.errno, error.strerror, gateway.protocol, None, endpoint) from error
 
 
 async def _open_http(
@@ -414,7 +449,7 @@ def _with_fixed_port(address: Address | None) -> Address | None:
     return address if address is not None and address[1] else None
 
 
-def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
+def _announce(settings: Settings, node: Node, addresses: Mapping[str, str]) -> None:
     """Write the bound addresses to --ready-file, if set, and print the startup banner."""
     import msgspec
     import structlog
@@ -428,8 +463,7 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
     if settings.ready_file:
         ready_info = {
             "pid": os.getpid(),
-            "native": native,
-            "http": http,
+            **addresses,
             "cluster_id": cluster_id,
             "node_id": node_id,
             "data": data,
@@ -440,9 +474,10 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
             file.write(msgspec.json.encode(ready_info))
         os.replace(temp_path, settings.ready_file)  # atomic, so readers never see a partial file
     if settings.log.format == "console":
+        lines = "".join(f"  {name:8}{address or 'none'}\n" for name, address in addresses.items())
         print(
             f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
-            f"  native  {native}\n  http    {http or 'none'}\n  data    {data}\n  build   {build}\n"
+            f"{lines}  data    {data}\n  build   {build}\n"
             "Stop it with Ctrl-C.",
             file=sys.stderr,
             flush=True,
@@ -510,7 +545,7 @@ def _format_error(error: BaseException, settings: Settings) -> str:
         return f"{os.path.abspath(settings.data)}: {error}"
     endpoint, flag = settings.native, "--native"
     if error.filename2:
-        endpoint, flag = error.filename2, "--http" if error.filename == HTTP else "--peer"
+        endpoint, flag = error.filename2, f"--{error.filename}" if error.filename in LISTENERS else "--peer"
     if error.errno == errno.EADDRINUSE:
         return f"{endpoint} is in use by another program; choose another address with {flag}"
     if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and (error.filename2 or not error.filename):

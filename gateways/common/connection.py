@@ -161,10 +161,11 @@ class Connection:
                 if self._session is None:
                     self._session = self._owner.new_session(self)
                 self._feed(self._session, data)
+                if not self._session.established:
+                    await self._send_challenge(self._session)
                 if self._session.established:
                     self._owner.on_established(self)
                     return True
-                await self._send_challenge(self._session)
         session = self._session
         if self._last_error is not None:
             session = session or self._owner.new_session(self)
@@ -183,8 +184,8 @@ class Connection:
 
     async def _send_challenge(self, session: Session) -> None:
         """Send the output of a handshake with several steps. The session pauses reading while it prepares it."""
-        await self._until_unmuted(session)
-        while not session.closing and (data := session.write_buffer.take()):
+        await self._process_buffered(session)
+        while not (session.closing or session.established) and (data := session.write_buffer.take()):
             await self._stream.send_all(data)
             self._owner.counters.bytes_sent += len(data)
 

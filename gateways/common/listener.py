@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import OrderedDict
+from collections.abc import Sequence
 from typing import ClassVar
 
 import structlog
@@ -40,6 +41,10 @@ class Listener(ABC):
         self.turn = env.turn
         self.limits = limits
         self.counters = counters
+        self.heartbeat_interval_s = limits.heartbeat_timeout_s / CHECKS_PER_TIMEOUT
+        """Interval between calls of `check_heartbeats`, or 0 for none."""
+        self.siblings: Sequence[Listener] = (self,)
+        """The listeners that share the connection limit, including this one."""
         self._network = env.network
         self._address = (host, port)
         self._listeners: list[trio.abc.Listener[Stream]] = []
@@ -73,7 +78,7 @@ class Listener(ABC):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._accept_all, nursery, name=f"{self.protocol} accept")
                 nursery.start_soon(self._expire_handshakes, name=f"{self.protocol} handshakes")
-                if self.limits.heartbeat_timeout_s:
+                if self.heartbeat_interval_s:
                     nursery.start_soon(self._check_heartbeats, name=f"{self.protocol} heartbeats")
                 await self._stopping.wait()
                 self._accepting.cancel()
@@ -98,6 +103,10 @@ class Listener(ABC):
     @abstractmethod
     def encode_refusal(self, error: PlaitError) -> bytes:
         """Encode an error for a client that gets no session."""
+
+    def check_heartbeats(self) -> None:
+        for connection in self._connections.values():
+            connection.check_heartbeat(self.heartbeat_interval_s)
 
     # ConnectionOwner callbacks
 
@@ -136,7 +145,7 @@ class Listener(ABC):
                 await self._back_off(error)
                 continue
             self._accept_failing = False
-            if len(self._connections) < self.limits.connections_max:
+            if sum(each.counters.connections_now for each in self.siblings) < self.limits.connections_max:
                 self._serve(stream, nursery)
             else:
                 await self._reject_connection(stream, nursery)
@@ -199,11 +208,9 @@ class Listener(ABC):
 
     async def _check_heartbeats(self) -> None:
         """Check all connections from one task, so that reads need no timers."""
-        interval_s = self.limits.heartbeat_timeout_s / CHECKS_PER_TIMEOUT
         while True:
-            await self.clock.sleep_until(self.clock.monotonic_ns() + round(interval_s * 1e9))
-            for connection in self._connections.values():
-                connection.check_heartbeat(interval_s)
+            await self.clock.sleep_until(self.clock.monotonic_ns() + round(self.heartbeat_interval_s * 1e9))
+            self.check_heartbeats()
 
     # shutdown
 

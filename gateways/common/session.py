@@ -38,8 +38,6 @@ class Session(Protocol):
     """Whether the session has stopped reading and responding."""
     reading_paused: bool
     """Backpressure flag. While it is set, the driver does not read from the socket."""
-    has_requests: bool
-    """Whether unprocessed input remains because reading was paused."""
     throttle_ms: int
     """How long to stop reading because the client's publishes were throttled."""
     heartbeat_timeout_s: float
@@ -49,6 +47,10 @@ class Session(Protocol):
     @property
     def buffered_bytes(self) -> int:
         """Bytes received but not yet processed."""
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether unprocessed input remains because reading was paused."""
 
     @property
     def mid_frame(self) -> bool:

@@ -1,10 +1,11 @@
 """Authentication for all gateways (`Broker.auth`). Each client connection has one `Login`.
 
-The broker never hashes a password: SCRAM leaves that to the client.
+SCRAM leaves password hashing to the client. A plain password is hashed in a thread.
 """
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Callable
 from dataclasses import astuple
 from typing import Any
@@ -12,7 +13,7 @@ from typing import Any
 import structlog
 import trio
 
-from cluster.auth.passwords import decoy, parse_hash
+from cluster.auth.passwords import Verifier, decoy, parse_hash
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
@@ -20,7 +21,7 @@ from cluster.model.features import AUTHENTICATION_FEATURE
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
-from plait.wire.passwords import MECHANISM
+from plait.wire.passwords import MECHANISM, derive_keys
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
 
@@ -48,6 +49,9 @@ class Authenticator:
         self._throttle = LoginThrottle()
         self._demanded = False
         self._mechanism: Any = None
+        self._hashing = trio.Lock()
+        self._verified: dict[str, bytes] = {}
+        """A keyed digest of each user's last correct password, which saves hashing on repeated logins."""
 
     @property
     def required(self) -> bool:
@@ -72,6 +76,7 @@ class Authenticator:
 
     def on_users_changed(self) -> None:
         """Close the connections whose login is no longer valid."""
+        self._verified.clear()
         for login in list(self.logins):
             login.revalidate()
 
@@ -108,6 +113,20 @@ class Authenticator:
                 return False
             return True
         return False
+
+    async def verify(self, source: str, user: str, password: str) -> str:
+        """Return the user's password hash if `password` matches it, and otherwise "". Raises LimitReached."""
+        async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
+            self.check_rate(source, user)
+            stored = self.accounts.password_hash(user)
+            digest = hmac.digest(self.accounts.decoy_key, (stored + password).encode(), "sha256")
+            if not hmac.compare_digest(digest, self._verified.get(user, b"")):
+                verifier = parse_hash(stored) if stored else decoy(self.accounts.decoy_key, user)
+                if not await self.tasks.offload("auth", lambda: _matches(password, verifier)):
+                    self.record_failure(source, user, "credentials")
+                    return ""
+                self._verified[user] = digest
+            return stored
 
     def check_rate(self, source: str, user: str) -> None:
         if wait_ms := self._throttle.wait_ms(source, user[:USER_CHARACTERS_MAX], self._now_ms()):
@@ -177,15 +196,24 @@ class Login:
         auth.check_rate(self._source, self._user)  # here, so that parallel connections get no extra guesses
         if not (_accepts(scram.set_client_final, client_final) and self._hash_is_valid()):
             auth.record_failure(self._source, self._user, "credentials")
-            if self._current:
-                raise AuthenticationFailed(f"wrong user name or password for user {self._user!r:.300}")
-            raise Unavailable(
-                "the user name or password is wrong, or newer than this node's copy, which it cannot update now"
-            )
-        auth.record_success(self._source, self._user)
-        auth.logins[self] = None
-        self.principal = Principal(self._user)
+            raise self._refusal()
+        self._admit()
         return str(scram.get_server_final())
+
+    async def check_password(self, user: str, password: str) -> None:
+        """Log in with a plain password and set `principal`. Any credentials pass while authentication is off.
+
+        Raises AuthenticationFailed, LimitReached or Unavailable.
+        """
+        if not self.required:
+            self.skip()
+            return
+        await self._catch_up()
+        password_hash = await self._auth.verify(self._source, user, password)
+        self._user, self._hash = user, password_hash
+        if not self._hash_is_valid():
+            raise self._refusal()
+        self._admit()
 
     def revalidate(self) -> None:
         if not self._user and self.required:
@@ -203,17 +231,32 @@ class Login:
     async def _challenge(self, client_first: str) -> str:
         auth = self._auth
         scram = (await auth.mechanism()).make_server(self._look_up)
-        self._current = await auth.catch_up()
-        if not auth.accounts.enabled:
-            raise Unavailable(
-                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
-            )
+        await self._catch_up()
         fits = len(client_first.encode()) <= CLIENT_FIRST_BYTES_MAX
         if not (fits and _accepts(scram.set_client_first, client_first)):
             auth.record_failure(self._source, "", "credentials")
             raise BadRequest(f"expected a {MECHANISM} client-first-message without channel binding")
         self._scram = scram
         return str(scram.get_server_first())
+
+    async def _catch_up(self) -> None:
+        self._current = await self._auth.catch_up()
+        if not self._auth.accounts.enabled:
+            raise Unavailable(
+                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
+            )
+
+    def _admit(self) -> None:
+        self._auth.record_success(self._source, self._user)
+        self._auth.logins[self] = None
+        self.principal = Principal(self._user)
+
+    def _refusal(self) -> PlaitError:
+        if self._current:
+            return AuthenticationFailed(f"wrong user name or password for user {self._user!r:.300}")
+        return Unavailable(
+            "the user name or password is wrong, or newer than this node's copy, which it cannot update now"
+        )
 
     def _look_up(self, user: str) -> tuple[Any, ...]:
         accounts = self._auth.accounts
@@ -223,6 +266,14 @@ class Login:
 
     def _hash_is_valid(self) -> bool:
         return bool(self._hash) and self._hash == self._auth.accounts.password_hash(self._user)
+
+
+def _matches(password: str, verifier: Verifier) -> bool:
+    try:
+        keys = derive_keys(password, verifier.salt, verifier.iterations)
+    except BadRequest:
+        return False
+    return hmac.compare_digest(keys.stored, verifier.stored_key)
 
 
 def _import_mechanism() -> Any:

@@ -33,14 +33,16 @@ class Listener:
     """What an unauthenticated connection can do."""
 
 
-def native_listener(address: Address, tls: bool = False, authenticated: bool = False) -> Listener:
-    """Describe the native client listener, which needs both TLS and authentication."""
+def native_listener(
+    address: Address, tls: bool = False, authenticated: bool = False, setting: str = "native"
+) -> Listener:
+    """Describe a client listener, which needs both TLS and authentication."""
     if authenticated and not tls:
         return Listener(
-            "native", address, False, "eavesdroppers", _TLS_HINT, "read or hijack connections on its network"
+            setting, address, False, "eavesdroppers", _TLS_HINT, "read or hijack connections on its network"
         )
     hint = "give --admin-password-file" if tls else f"{_TLS_HINT} and --admin-password-file"
-    return Listener("native", address, tls and authenticated, "unauthenticated clients", hint)
+    return Listener(setting, address, tls and authenticated, "unauthenticated clients", hint)
 
 
 def http_listener(address: Address, tls: bool = False) -> Listener:

@@ -84,6 +84,17 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"shape": "HOST:PORT"},
         ),
     ] = "127.0.0.1:4150"
+    amqp: Annotated[
+        str,
+        Meta(
+            description="Listen address for AMQP 0-9-1 (RabbitMQ) clients; port 0 picks a free port",
+            extra={"shape": "HOST:PORT", "default": "off"},
+        ),
+    ] = ""
+    all_protocols: Annotated[
+        bool,
+        Meta(description="Serve every protocol on its usual port, on the --native host", extra={"shape": ""}),
+    ] = False
     data: Annotated[str, Meta(description="Data directory, created if missing", extra={"shape": "DIR"})] = (
         "./plait-data"
     )

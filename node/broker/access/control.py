@@ -11,6 +11,7 @@ import structlog
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.patterns import compile_rules
 from cluster.catalogue.machine import Catalogue
+from plait.wire.errors import PermissionDenied
 from replication.runtime.environment import Clock
 
 Right = Literal["read", "write", "configure"]
@@ -45,6 +46,19 @@ class AccessControl:
 
     def is_registered(self, namespace: str) -> bool:
         return bool(namespace) and self.catalogue.definitions.hosts.of_namespace(namespace) is not None
+
+    def namespace_of(self, virtual_host: str, user: str) -> str:
+        """Return the namespace of a virtual host that the user may open. Raises PermissionDenied.
+
+        Like a namespace, a virtual host need not be created before it is used.
+        """
+        host = self.catalogue.definitions.hosts.get(virtual_host)
+        namespace = virtual_host.removeprefix("/") if host is None else host.namespace
+        restricted = self.enforced() and not self.is_administrator(user)
+        if restricted and not any((namespace, right) in self.rules(user) for right in RIGHTS):
+            self.log_refusal(user, f"no permission in virtual host {virtual_host!r}")
+            raise PermissionDenied(f"user {user!r} has no permission in virtual host {virtual_host!r}")
+        return namespace
 
     def is_administrator(self, user: str) -> bool:
         found = self.catalogue.definitions.users.get(user)

@@ -1,0 +1,285 @@
+"""One channel: runs its methods in order, and closes it.
+
+A handler is `handler(channel, method)`, plain or async. While an async handler runs, later commands of the channel
+wait; it is cancelled if the channel fails or the client disconnects. A handler raises AmqpError or PlaitError to
+close the channel or the connection.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import trio
+
+from gateways.amqp import frames, methods
+from gateways.amqp.codec import Method, encode_method, name_of
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.parser import Command, Publish
+from replication.runtime.actor import Promise
+
+if TYPE_CHECKING:
+    from gateways.amqp.session import Session
+    from gateways.amqp.tx import Transaction
+
+Handlers = Mapping[type[Any], Callable[["Channel", Any], Awaitable[None] | None]]
+
+_PIPELINED = frozenset((Publish, methods.BasicAck, methods.BasicNack, methods.BasicReject))
+"""Commands that do not wait for earlier publishes and acknowledgements to commit."""
+
+
+class ChannelState:
+    """A feature's state on one channel, created by `Channel.state` on first use."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+
+    def in_flight(self) -> Promise[Any] | None:
+        """Return a promise to wait for before the next synchronous method or a graceful close, if there is one."""
+        return None
+
+    def pause(self) -> None:
+        """Stop delivering, because `Session.delivering` became false."""
+
+    def resume(self) -> None:
+        """Deliver again."""
+
+    def close(self) -> Promise[Any] | None:
+        """Release everything. close-ok waits for the returned promise."""
+        return None
+
+
+S = TypeVar("S", bound=ChannelState)
+
+
+class _Drain(Method, frozen=True):
+    """A marker in a channel's sequence of commands."""
+
+    reached: Promise[None]
+
+
+class Channel:
+    __slots__ = (
+        "_backlog",
+        "_running",
+        "_states",
+        "broker",
+        "closed",
+        "last_queue",
+        "number",
+        "released",
+        "session",
+        "transaction",
+    )
+
+    def __init__(self, session: Session, number: int) -> None:
+        self.session = session
+        self.broker = session.broker
+        self.number = number
+        self.closed = False
+        self.released: Promise[None] = Promise()
+        """Resolves when the channel has closed and its states have released everything."""
+        self.last_queue = ""
+        """The queue most recently declared on this channel."""
+        self.transaction: Transaction | None = None
+        """Set once the client has sent tx.select."""
+        self._states: dict[type[ChannelState], ChannelState] = {}
+        self._backlog: deque[tuple[Command, int]] | None = None
+        """The commands that wait for a running handler. None if no handler is running."""
+        self._running: trio.CancelScope | None = None
+
+    # called by handlers
+
+    def state(self, kind: type[S]) -> S:
+        state = self._states.get(kind)
+        if state is None:
+            state = self._states[kind] = kind(self)
+        return cast(S, state)
+
+    def queue_name(self, name: str) -> str:
+        """Resolve a queue name in a method, where an empty one means the last queue declared."""
+        if not (name or self.last_queue):
+            raise AmqpError(Code.NOT_FOUND, "no previously declared queue")
+        return name.replace("\r", "").replace("\n", "") or self.last_queue
+
+    def not_found(self, kind: str, name: str) -> AmqpError:
+        """Build the error for a missing "queue" or "exchange"."""
+        return AmqpError(Code.NOT_FOUND, f"no {self.describe(kind, name)}")
+
+    def describe(self, kind: str, name: str) -> str:
+        return f"{kind} '{name}' in vhost '{self.session.virtual_host}'"
+
+    def send(self, method: Method) -> None:
+        self.write([frames.frame(frames.METHOD, self.number, encode_method(method))])
+
+    def send_content(self, method: Method, properties: bytes, body: bytes) -> None:
+        self.send(method)
+        self.write([frames.content(self.number, properties, body, self.session.frame_max)])
+
+    def write(self, encoded: list[bytes]) -> None:
+        """Send encoded frames, unless the channel has closed."""
+        if not self.closed:
+            self.session.write_buffer.append(encoded)
+
+    def fail(self, error: Exception, method: type[Method] | None = None) -> None:
+        """Close the channel or the connection because of `error`. Callbacks use this instead of raising."""
+        if self.closed:
+            return
+        failure = self.session.explain(error)
+        if failure.closes_connection:
+            self.session.fail(failure, method)
+        else:
+            self.send(methods.ChannelClose(failure.code, failure.text, *(method.ID if method else (0, 0))))
+            self.release()
+
+    async def wait_in_flight(self) -> None:
+        """Wait until the publishes and acknowledgements so far have committed or failed."""
+        while (promise := self._in_flight()) is not None:
+            await all_done([promise]).wait()
+
+    # called by the session
+
+    def receive(self, command: Command, size_bytes: int) -> None:
+        if self.closed:
+            self._receive_closed(command)
+        elif self._backlog is not None:
+            self._backlog.append((command, size_bytes))
+            self.session.hold(size_bytes)
+        elif (work := self._start(command)) is not None:
+            self._backlog = deque()
+            self._running = trio.CancelScope()
+            self.session.node.tasks.spawn("amqp channel", self._run, self._running, command, work)
+
+    def drain(self) -> Promise[None]:
+        """Return a promise that resolves when the commands received so far have taken effect or failed."""
+        marker = _Drain(Promise())
+        self.released.then(marker.reached.complete_from)
+        self.receive(marker, 0)
+        return marker.reached
+
+    def set_delivering(self, delivering: bool) -> None:
+        for state in list(self._states.values()):
+            if delivering:
+                state.resume()
+            else:
+                state.pause()
+
+    def release(self) -> None:
+        """Stop the running handler, discard waiting commands and close the states. Idempotent."""
+        if self.closed:
+            return
+        self.closed = True
+        if self._running is not None:
+            self._running.cancel()
+        backlog, self._backlog = self._backlog or (), None
+        closing = [state.close() for state in list(self._states.values())]
+        self._states.clear()
+        all_done(closing).then(lambda _: self.released.resolve(None))
+        for command, size_bytes in backlog:
+            self.session.unhold(size_bytes)
+            if isinstance(command, methods.ChannelClose):
+                self._receive_closed(command)
+
+    def _receive_closed(self, command: Command) -> None:
+        """Ignore everything except the end of the close handshake."""
+        if isinstance(command, methods.ChannelCloseOk):
+            self.session.forget(self)
+        elif isinstance(command, methods.ChannelClose):  # both sides closed at once
+            self.session.send(methods.ChannelCloseOk(), self.number)
+
+    def _start(self, command: Command) -> Awaitable[None] | None:
+        """Run a command, and return the rest of its work if it has to wait."""
+        try:
+            if type(command) not in _PIPELINED and self._in_flight() is not None:
+                return self._after_in_flight(command)
+            return self._handle(command)
+        except Exception as error:
+            self._fail_command(error, command)
+            return None
+
+    def _handle(self, command: Command) -> Awaitable[None] | None:
+        handler = self.session.handlers.get(type(command))
+        if handler is None:
+            raise AmqpError(Code.COMMAND_INVALID, f"unexpected method '{name_of(_method_of(command))}'")
+        return handler(self, command)
+
+    async def _after_in_flight(self, command: Command) -> None:
+        try:
+            await self.wait_in_flight()
+        finally:
+            if self.closed:
+                self._receive_closed(command)
+        if not self.closed and (work := self._handle(command)) is not None:
+            await work
+
+    async def _run(self, scope: trio.CancelScope, command: Command, work: Awaitable[None] | None) -> None:
+        with scope:
+            while work is not None:
+                try:
+                    await work
+                except Exception as error:
+                    self._fail_command(error, command)
+                work = None
+                with self.session.env.turn:
+                    while work is None and self._backlog:
+                        command, size_bytes = self._backlog.popleft()
+                        work = self._start(command)
+                        self.session.unhold(size_bytes)
+        self._backlog = self._running = None
+        if self._states and self.closed:  # a handler that was about to finish used the closed channel
+            for state in self._states.values():
+                state.close()
+
+    def _fail_command(self, error: Exception, command: Command) -> None:
+        self.fail(error, _method_of(command))
+
+    def _in_flight(self) -> Promise[Any] | None:
+        for state in self._states.values():
+            promise = state.in_flight()
+            if promise is not None and not promise.done:
+                return promise
+        return None
+
+
+def _method_of(command: Command) -> type[Method]:
+    return methods.BasicPublish if isinstance(command, Publish) else type(command)
+
+
+def all_done(promises: Iterable[Promise[Any] | None]) -> Promise[None]:
+    """Return a promise that resolves when all the given ones have resolved or failed."""
+    waiting = {promise for promise in promises if promise is not None}
+    result: Promise[None] = Promise()
+
+    def done(promise: Promise[Any]) -> None:
+        waiting.discard(promise)
+        if not waiting:
+            result.resolve(None)
+
+    for promise in list(waiting):
+        promise.then(done)
+    done(result)
+    return result
+
+
+def _close(channel: Channel, _: methods.ChannelClose) -> None:
+    def reply(_: Promise[None]) -> None:
+        channel.session.forget(channel)
+        channel.session.send(methods.ChannelCloseOk(), channel.number)
+
+    channel.release()
+    channel.released.then(reply)
+
+
+def _flow(channel: Channel, method: methods.ChannelFlow) -> None:
+    if not method.active:
+        raise AmqpError(Code.NOT_IMPLEMENTED, "active=false")
+    channel.send(methods.ChannelFlowOk(True))
+
+
+HANDLERS: Handlers = {
+    _Drain: lambda _, marker: marker.reached.resolve(None),
+    methods.ChannelClose: _close,
+    methods.ChannelFlow: _flow,
+    methods.AccessRequest: lambda channel, _: channel.send(methods.AccessRequestOk(1)),
+}

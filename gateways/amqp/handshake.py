@@ -1,0 +1,127 @@
+"""The start of a connection: login, tuning and the choice of a virtual host."""
+
+from __future__ import annotations
+
+import platform
+from typing import TYPE_CHECKING
+
+from gateways.amqp import methods
+from gateways.amqp.codec import Method, name_of
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S
+from gateways.amqp.parser import Command
+from gateways.amqp.tables import MALFORMED, decode_table
+from plait.version import __version__
+from plait.wire.errors import AuthenticationFailed, NameInvalid, PermissionDenied
+
+if TYPE_CHECKING:
+    from gateways.amqp.session import Session
+
+CAPABILITIES = (
+    "publisher_confirms",
+    "exchange_exchange_bindings",
+    "basic.nack",
+    "consumer_cancel_notify",
+    "connection.blocked",
+    "consumer_priorities",
+    "authentication_failure_close",
+    "per_consumer_qos",
+    "direct_reply_to",
+)
+
+
+def start(session: Session) -> None:
+    """Answer the protocol header."""
+    properties = {
+        "capabilities": dict.fromkeys(CAPABILITIES, True),
+        "cluster_name": str(session.node.cluster_id),
+        "platform": f"Python {platform.python_version()}",
+        "product": "Plait",
+        "version": __version__,
+    }
+    session.send(methods.ConnectionStart(0, 9, properties, b"PLAIN AMQPLAIN", b"en_US"))
+    session.expected = methods.ConnectionStartOk
+
+
+def advance(session: Session, channel: int, command: Command) -> None:
+    """Process the client's next step. Raises AmqpError."""
+    expected: type[Method] = session.expected or methods.ConnectionStartOk
+    if channel or type(command) is not expected:
+        raise AmqpError(Code.COMMAND_INVALID, f"expected '{name_of(expected)}' on channel 0")
+    if isinstance(command, methods.ConnectionStartOk):
+        session.run_exclusively(_log_in, command)
+    elif isinstance(command, methods.ConnectionTuneOk):
+        _tune(session, command)
+    elif isinstance(command, methods.ConnectionOpen):
+        _open(session, command)
+
+
+async def update_secret(session: Session, method: methods.ConnectionUpdateSecret) -> None:
+    try:
+        await session.login.check_password(session.user, method.new_secret.decode(errors="replace"))
+    except AuthenticationFailed:
+        raise AmqpError(Code.NOT_ALLOWED, "New secret was refused") from None
+    session.send(methods.ConnectionUpdateSecretOk())
+
+
+async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
+    capabilities = method.client_properties.get("capabilities")
+    if isinstance(capabilities, dict):
+        session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)
+    session.user, password = _credentials(method)
+    try:
+        await session.login.check_password(session.user, password)
+    except AuthenticationFailed:
+        if "authentication_failure_close" not in session.capabilities:
+            session.disconnect()  # such a client takes the end of the stream to mean a refusal
+        raise AmqpError(
+            Code.ACCESS_REFUSED,
+            f"Login was refused using authentication mechanism {method.mechanism}. "
+            "For details see the broker logfile.",
+        ) from None
+    session.send(methods.ConnectionTune(CHANNELS_MAX, FRAME_BYTES_MAX, HEARTBEAT_S))
+    session.expected = methods.ConnectionTuneOk
+
+
+def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str]:
+    try:
+        if method.mechanism == "PLAIN":
+            _, user, password = method.response.decode().split("\0")
+            return user, password
+        if method.mechanism == "AMQPLAIN":
+            table = decode_table(method.response)
+            if isinstance(table.get("LOGIN"), str) and isinstance(table.get("PASSWORD"), str):
+                return table["LOGIN"], table["PASSWORD"]
+            raise ValueError
+    except MALFORMED:
+        raise AmqpError(Code.SYNTAX_ERROR, f"the {method.mechanism} response has no user and password") from None
+    raise AmqpError(Code.COMMAND_INVALID, f"unknown authentication mechanism '{method.mechanism}'")
+
+
+def _tune(session: Session, method: methods.ConnectionTuneOk) -> None:
+    session.channel_max = _negotiated("channel_max", method.channel_max, 1, CHANNELS_MAX)
+    session.frame_max = _negotiated("frame_max", method.frame_max, FRAME_BYTES_MIN, FRAME_BYTES_MAX)
+    session.heartbeat_timeout_s = 2.0 * method.heartbeat  # some clients send only one heartbeat per timeout
+    session.expected = methods.ConnectionOpen
+
+
+def _negotiated(name: str, value: int, lowest: int, highest: int) -> int:
+    """Check a limit that the client chose. A value of 0 leaves the choice to the broker."""
+    if value and not lowest <= value <= highest:
+        problem = "lower than the minimum" if value < lowest else "higher than the maximum"
+        limit = lowest if value < lowest else highest
+        raise AmqpError(Code.NOT_ALLOWED, f"negotiated {name} = {value} is {problem} allowed value ({limit})")
+    return value or highest
+
+
+def _open(session: Session, method: methods.ConnectionOpen) -> None:
+    host, principal = method.virtual_host, session.login.principal
+    try:
+        session.broker = session.node.session(principal, session.node.access.namespace_of(host, principal.user))
+    except NameInvalid as error:
+        raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found: {error.message}") from None
+    except PermissionDenied:
+        raise AmqpError(Code.NOT_ALLOWED, f"access to vhost '{host}' refused for user '{session.user}'") from None
+    session.virtual_host = host
+    session.established = True
+    session.send(methods.ConnectionOpenOk())

@@ -1,0 +1,19 @@
+"""Limits of the AMQP gateway, in addition to those of every listener."""
+
+from typing import Final
+
+CHANNELS_MAX: Final = 2_047
+FRAME_BYTES_MAX: Final = 128 * 1024
+FRAME_BYTES_MIN: Final = 4_096
+HEARTBEAT_S: Final = 60
+"""The heartbeat timeout that the broker proposes. The client's choice applies."""
+TICK_S: Final = 0.5
+"""Interval at which connections send and check heartbeats."""
+LOGIN_BYTES_MAX: Final = 16 * 1024
+"""Maximum input before the connection is open."""
+HELD_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Bytes of waiting commands and uncommitted publishes per connection above which reading pauses."""
+PARTIAL_BYTES_MAX: Final = 48 * 1024 * 1024
+"""Maximum bytes of incomplete messages per connection, in addition to one message of the maximum size."""
+TRANSACTION_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Maximum bytes of messages in the open transactions of a connection."""

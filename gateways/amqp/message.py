@@ -1,0 +1,216 @@
+"""Translates between AMQP messages and records.
+
+The body is the record's value. The header `amqp.properties` holds the encoded properties, so an AMQP consumer gets
+the bytes that were published. Those with a meaning in Plait are also stored under Plait's usual header names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from gateways.amqp.deaths import death_headers
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.properties import Properties, decode_properties, encode_properties, with_headers
+from gateways.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
+from plait.wire import delivery
+from plait.wire.records import Record, read_headers
+
+Headers = Sequence[tuple[str, bytes | None]]
+
+PROPERTIES = "amqp.properties"
+EXCHANGE = "plait.exchange"
+ROUTING_KEY = "plait.routing-key"
+KEY = "plait.key"
+"""The application header in which a consumer gets the key of a record."""
+SHORT_BYTES_MAX = 255
+EXPIRATION_MS_MAX = 10 * 365 * 86_400_000
+CACHED_BYTES_MAX = 512
+"""Size up to which translations are cached. Larger properties are seldom repeated."""
+CONVERTED_BYTES_MAX = 64 * 1024
+"""Maximum size of the application headers made from another protocol's message, so that they fit in a frame."""
+
+_TEXT_PROPERTIES = {
+    "content_type": "content-type",
+    "content_encoding": "content-encoding",
+    "correlation_id": delivery.CORRELATION_ID,
+    "reply_to": delivery.REPLY_TO,
+    "expiration": delivery.TTL,
+}
+_OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
+_RESERVED_PREFIXES = ("plait.", "amqp.")
+
+
+@dataclass(frozen=True, slots=True)
+class Incoming:
+    """What the properties of a published message mean to the broker."""
+
+    headers: Headers
+    """The record's headers."""
+    properties: bytes
+    """The encoded properties without the BCC header."""
+    table: Table
+    """The application headers."""
+    cc: tuple[str, ...]
+    bcc: tuple[str, ...]
+    user_id: bytes | None
+    reply_to: bytes | None
+
+
+@dataclass(frozen=True, slots=True)
+class Envelope:
+    """All of a delivered message except its body."""
+
+    exchange: str
+    routing_key: str
+    route: bytes
+    """The exchange and the routing key, encoded."""
+    properties: bytes
+
+
+def read_incoming(properties: bytes) -> Incoming:
+    """Validate and translate encoded properties. Raises AmqpError or BadRequest."""
+    return (_cached_incoming if len(properties) <= CACHED_BYTES_MAX else _incoming)(properties)
+
+
+def envelope_of(record: Record, queue: str) -> Envelope:
+    """Translate a record, published through any protocol, that is delivered from `queue`."""
+    headers = record.packed_headers
+    cached = len(headers) <= CACHED_BYTES_MAX and record.key is None
+    return (_cached_envelope if cached else _envelope)(headers, record.key, queue)
+
+
+def header_bytes(value: Any) -> bytes | None:
+    """Convert a field value for a record header: text as UTF-8, and numbers, arrays and tables as JSON."""
+    if isinstance(value, str):
+        return value.encode()
+    return value if value is None or isinstance(value, bytes) else msgspec.json.encode(_plain(value))
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _plain(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    if isinstance(value, Timestamp):
+        return value.seconds
+    return float(value) if isinstance(value, Decimal) else value
+
+
+def _incoming(encoded: bytes) -> Incoming:
+    try:
+        properties = decode_properties(encoded)
+        table = decode_table(properties.get("headers", b""))
+    except MALFORMED as error:
+        raise AmqpError(Code.SYNTAX_ERROR, f"cannot decode the message properties: {error}") from None
+    if "expiration" in properties:
+        properties["expiration"] = _expiration(properties["expiration"])
+    cc, bcc = _routing_keys(table, "CC"), _routing_keys(table, "BCC")
+    if "BCC" in table:
+        del table["BCC"]
+        encoded = with_headers(encoded, {}, ("BCC",))
+    headers: dict[str, bytes | None] = {
+        name: header_bytes(value)
+        for name, value in table.items()
+        if name in _OPTIONS or not name.startswith(_RESERVED_PREFIXES)
+    }
+    if not _OPTIONS.isdisjoint(headers):
+        delivery.read_delivery(headers.items())  # an invalid option must not fail a batch shared with others
+    for name, header in _TEXT_PROPERTIES.items():
+        if name in properties:
+            headers[header] = properties[name]
+    if priority := properties.get("priority", b"\0")[0]:
+        headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
+    headers[PROPERTIES] = encoded
+    user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
+    return Incoming(tuple(headers.items()), encoded, table, cc, bcc, user_id, reply_to)
+
+
+def _expiration(text: bytes) -> bytes:
+    if not text.removeprefix(b"-").isdigit():
+        problem = "no_integer"
+    elif int(text) < 0:
+        problem = f"{{value_negative,{int(text)}}}"
+    elif int(text) > EXPIRATION_MS_MAX:
+        problem = f"{{value_too_large,{int(text)}}}"
+    else:
+        return b"%d" % int(text)
+    raise AmqpError(Code.PRECONDITION_FAILED, f"invalid expiration '{text.decode(errors='replace')}': {problem}")
+
+
+def _routing_keys(table: Table, name: str) -> tuple[str, ...]:
+    keys = table.get(name, [])
+    if not isinstance(keys, list):
+        raise AmqpError(Code.PRECONDITION_FAILED, f"invalid message: header {name} must be an array of strings")
+    return tuple(key for key in keys if isinstance(key, str))
+
+
+def _envelope(packed_headers: bytes, key: bytes | None, queue: str) -> Envelope:
+    pairs = read_headers(packed_headers)
+    headers = dict(pairs)
+    properties = _published_properties(headers) or encode_properties(_converted_properties(headers, key))
+    if deaths := death_headers(pairs, queue):
+        properties = with_headers(properties, deaths)
+    exchange = _short_text(headers.get(EXCHANGE) or b"")
+    routing_key = _short_text(headers.get(ROUTING_KEY, queue.encode()) or b"")
+    return Envelope(exchange, routing_key, short(exchange.encode()) + short(routing_key.encode()), properties)
+
+
+def _published_properties(headers: dict[str, bytes | None]) -> bytes | None:
+    """Return the properties of a message published through AMQP. Any client can set the header, so check it."""
+    encoded = headers.get(PROPERTIES)
+    if not encoded:
+        return None
+    try:
+        properties = decode_properties(encoded)
+        decode_table(properties.get("headers", b""))
+    except MALFORMED:
+        return None
+    if "expiration" in properties and delivery.TTL not in headers:  # dead-lettering removed the TTL
+        del properties["expiration"]
+        return encode_properties(properties)
+    return encoded
+
+
+def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -> Properties:
+    properties: Properties = {"delivery_mode": b"\2"}
+    others = {name: value for name, value in headers.items() if not name.startswith(_RESERVED_PREFIXES)}
+    for name, header in _TEXT_PROPERTIES.items():
+        value = headers.get(header)
+        if value is not None and len(value) <= SHORT_BYTES_MAX:
+            properties[name] = value
+            others.pop(header, None)
+    priority = headers.get(delivery.PRIORITY) or b""
+    if len(priority) == 1 and priority.isdigit():
+        properties["priority"] = bytes((int(priority),))
+    if key is not None:
+        others[KEY] = key
+    entries = bytearray()
+    for name, value in others.items():
+        if len(name.encode()) <= SHORT_BYTES_MAX:
+            entry = encode_table({name: _text_if_possible(value)})
+            if len(entries) + len(entry) <= CONVERTED_BYTES_MAX:
+                entries += entry
+    if entries:
+        properties["headers"] = bytes(entries)
+    return properties
+
+
+def _text_if_possible(value: bytes | None) -> str | bytes | None:
+    try:
+        return None if value is None else value.decode()
+    except UnicodeDecodeError:
+        return value
+
+
+def _short_text(value: bytes) -> str:
+    return value[:SHORT_BYTES_MAX].decode(errors="ignore")
+
+
+_cached_incoming = lru_cache(maxsize=1_024)(_incoming)
+_cached_envelope = lru_cache(maxsize=1_024)(_envelope)

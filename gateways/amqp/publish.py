@@ -1,0 +1,7 @@
+"""basic.publish."""
+
+from __future__ import annotations
+
+from gateways.amqp.channel import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,7 @@
+"""queue.declare, delete and purge."""
+
+from __future__ import annotations
+
+from gateways.amqp.channel import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,58 @@
+"""The AMQP listener."""
+
+from __future__ import annotations
+
+from gateways.amqp import channel, consume, exchanges, frames, publish, queues, tx
+from gateways.amqp.codec import encode_method
+from gateways.amqp.errors import translate
+from gateways.amqp.limits import TICK_S
+from gateways.amqp.methods import ConnectionClose
+from gateways.amqp.session import Session
+from gateways.common.connection import Connection
+from gateways.common.counters import ListenerCounters
+from gateways.common.limits import ListenerLimits
+from gateways.common.listener import Listener
+from node.broker import Broker
+from plait.wire.errors import PlaitError
+from replication.runtime.environment import Environment
+
+HANDLERS: channel.Handlers = {
+    **channel.HANDLERS,
+    **exchanges.HANDLERS,
+    **queues.HANDLERS,
+    **publish.HANDLERS,
+    **consume.HANDLERS,
+    **tx.HANDLERS,
+}
+
+
+class AmqpGateway(Listener):
+    protocol = "amqp"
+    logger_name = "plait.gateways.amqp"
+    handshake = "connection.open"
+
+    def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
+        super().__init__(env, host, port, limits, ListenerCounters())
+        self.heartbeat_interval_s = TICK_S
+        self._env = env
+        self._broker = broker
+        self._sessions: dict[int, Session] = {}
+
+    def new_session(self, connection: Connection) -> Session:
+        client = f"amqp/{connection.number}"
+        session = Session(self._env, self._broker, self.limits, client, connection, HANDLERS)
+        self._sessions[connection.number] = session
+        return session
+
+    def encode_refusal(self, error: PlaitError) -> bytes:
+        failure = translate(error)
+        return frames.frame(frames.METHOD, 0, encode_method(ConnectionClose(failure.code, failure.text, 0, 0)))
+
+    def on_closed(self, connection: Connection) -> None:
+        self._sessions.pop(connection.number, None)
+        super().on_closed(connection)
+
+    def check_heartbeats(self) -> None:
+        super().check_heartbeats()
+        for session in self._sessions.values():
+            session.tick()

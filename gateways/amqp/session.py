@@ -1,0 +1,323 @@
+"""AMQP state of one connection, without I/O: its channels, backpressure, heartbeats and closing."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar, cast
+
+import trio
+
+from gateways.amqp import frames, handshake, methods
+from gateways.amqp.channel import Channel, Handlers, all_done
+from gateways.amqp.codec import Method, encode_method
+from gateways.amqp.errors import AmqpError, Code, translate
+from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, HELD_BYTES_MAX, LOGIN_BYTES_MAX, TICK_S
+from gateways.amqp.parser import Command, CommandParser
+from gateways.common.limits import ListenerLimits
+from gateways.common.session import Driver
+from gateways.common.write_buffer import WriteBuffer
+from node.broker import Broker, BrokerSession
+from plait.wire import Buffer
+from plait.wire.errors import PlaitError, Unavailable
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Environment
+
+PROTOCOL_HEADERS = (frames.PROTOCOL_HEADER, b"AMQP\1\1\0\x09")
+
+
+class SessionState:
+    """A feature's state on one connection, created by `Session.state` on first use."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+
+    def close(self) -> Promise[Any] | None:
+        """Release everything, after the channels have closed. close-ok waits for the returned promise."""
+        return None
+
+
+S = TypeVar("S", bound=SessionState)
+M = TypeVar("M", bound=Method)
+
+
+class Session:
+    """Implements `gateways.common.session.Session`. `client` identifies the connection to the broker."""
+
+    broker: BrokerSession
+    """Set when the connection opens."""
+
+    def __init__(
+        self,
+        env: Environment,
+        node: Broker,
+        limits: ListenerLimits,
+        client: str,
+        driver: Driver,
+        handlers: Handlers,
+    ) -> None:
+        self.env = env
+        self.node = node
+        """For the handshake and the connection's lifecycle. Methods use `broker`, which checks permissions."""
+        self.client = client
+        self.handlers = handlers
+        self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked)
+        self.expected: type[Method] | None = None
+        """The next method of the handshake. None before the protocol header."""
+        self.user = ""
+        """The name that the client logged in with, even if authentication is off."""
+        self.virtual_host = ""
+        self.capabilities: frozenset[str] = frozenset()
+        """The protocol extensions that the client supports."""
+        self.channel_max = CHANNELS_MAX
+        self.frame_max = FRAME_BYTES_MAX
+        self.delivering = True
+        """False while the write buffer is full or the connection is closing."""
+        self.transaction_bytes = 0
+        self.established = self.closing = self.reading_paused = False
+        self.throttle_ms = self.bytes_received = 0
+        self.heartbeat_timeout_s = 0.0
+        self.write_buffer = WriteBuffer(
+            limits.outbox_bytes_high, limits.outbox_bytes_low, driver.output_ready, self._adjust, self._adjust
+        )
+        self._driver = driver
+        self._header = b""
+        self._parser = CommandParser(node.limits.max_record_bytes)
+        self._commands: deque[tuple[int, Command, int]] = deque()
+        self._parse_error: AmqpError | None = None
+        """Reported after the commands that precede it."""
+        self._channels: dict[int, Channel] = {}
+        self._states: dict[type[SessionState], SessionState] = {}
+        self._held_bytes = 0
+        self._exclusive: trio.CancelScope | None = None
+        self._draining = False
+        self._released = False
+        self._since_heartbeat_s = 0.0
+
+    # called by the driver
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._parser.pending_bytes
+
+    @property
+    def has_requests(self) -> bool:
+        return bool(self._commands) or self._parse_error is not None
+
+    @property
+    def mid_frame(self) -> bool:
+        return not self.reading_paused and self._parser.pending_bytes > 0
+
+    def receive(self, data: Buffer) -> None:
+        if self.closing:
+            return
+        self.bytes_received += len(data)
+        try:
+            if not self.established:
+                data = self._receive_early(bytes(data))
+            self._parser.frame_max = self.frame_max
+            if self._parse_error is None:
+                self._parser.parse(bytes(data), self._commands)
+        except Exception as error:
+            self._parse_error = self.explain(error)
+        self.proceed()
+
+    def proceed(self) -> None:
+        commands, channels = self._commands, self._channels
+        while commands and not self.reading_paused:
+            number, command, size_bytes = commands.popleft()
+            channel = channels.get(number)
+            if channel is not None and type(command) is not methods.ChannelOpen:
+                channel.receive(command, size_bytes)
+                continue
+            try:
+                self._connection_command(number, command)
+            except Exception as error:
+                self.fail(error, type(command) if isinstance(command, Method) else methods.BasicPublish)
+        if self._parse_error is not None and not commands:
+            self.fail(self._parse_error)
+
+    def tick(self) -> None:
+        """Send two heartbeats per negotiated timeout. Called every TICK_S."""
+        self._since_heartbeat_s += TICK_S
+        if self.established and 0 < self.heartbeat_timeout_s / 4 <= self._since_heartbeat_s:
+            self._since_heartbeat_s = 0.0
+            if not (self.closing or self.write_buffer.size_bytes):
+                self.write_buffer.append([frames.HEARTBEAT_FRAME])
+
+    def send_heartbeat(self) -> None:
+        """Do nothing, because `tick` also runs while reading is paused."""
+
+    def take_throttle_ms(self) -> int:
+        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        return throttle_ms
+
+    def finish(self, error: PlaitError) -> None:
+        self._drain(lambda: self.end(error))
+
+    def end(self, error: PlaitError) -> None:
+        self.fail(error)
+
+    def close(self) -> None:
+        self.closing = True
+        self._commands.clear()
+        self._parse_error = None
+        self._parser = CommandParser(0)
+        if self._exclusive is not None:
+            self._exclusive.cancel()
+        self._release()
+
+    # called by channels and handlers
+
+    def state(self, kind: type[S]) -> S:
+        state = self._states.get(kind)
+        if state is None:
+            state = self._states[kind] = kind(self)
+        return cast(S, state)
+
+    def send(self, method: Method, channel: int = 0) -> None:
+        if not self.closing:
+            self.write_buffer.append([frames.frame(frames.METHOD, channel, encode_method(method))])
+
+    def explain(self, error: Exception) -> AmqpError:
+        """Translate an exception for the client, and log it if it is unexpected."""
+        if isinstance(error, AmqpError):
+            return error
+        if isinstance(error, PlaitError):
+            return translate(self.broker.names.error(error) if self.established else error)
+        self._driver.on_internal_error(error)
+        return AmqpError(Code.INTERNAL_ERROR, "the broker failed on this connection; its log has the details")
+
+    def fail(self, error: Exception, method: type[Method] | None = None) -> None:
+        """Close the connection with an error."""
+        failure = self.explain(error)
+        self.send(methods.ConnectionClose(failure.code, failure.text, *(method.ID if method else (0, 0))))
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Flush the output and close the socket."""
+        if not self.closing:
+            self.close()
+            self._driver.session_closing()
+
+    def forget(self, channel: Channel) -> None:
+        """Free the number of a closed channel."""
+        if self._channels.get(channel.number) is channel:
+            del self._channels[channel.number]
+
+    def hold(self, size_bytes: int) -> None:
+        """Count memory against the connection, which stops reading when it holds too much."""
+        self._held_bytes += size_bytes
+        if self._held_bytes > HELD_BYTES_MAX:
+            self.reading_paused = True
+
+    def unhold(self, size_bytes: int) -> None:
+        self._held_bytes -= size_bytes
+        if self.reading_paused and self._held_bytes <= HELD_BYTES_MAX // 2:
+            self._adjust()
+
+    def run_exclusively(self, handler: Callable[[Session, M], Awaitable[None]], method: M) -> None:
+        """Run an async handler of a connection method. No input is processed meanwhile."""
+
+        async def run(scope: trio.CancelScope) -> None:
+            with scope:
+                try:
+                    await handler(self, method)
+                except Exception as error:
+                    self.fail(error, type(method))
+            self._exclusive = None
+            self._adjust()
+
+        self._exclusive = trio.CancelScope()
+        self.reading_paused = True
+        self.node.tasks.spawn("amqp login", run, self._exclusive)
+
+    def _receive_early(self, data: bytes) -> bytes:
+        """Check the input of a connection that is not open yet, and return what follows the protocol header."""
+        if self.bytes_received > LOGIN_BYTES_MAX:
+            raise AmqpError(Code.FRAME_ERROR, f"more than {LOGIN_BYTES_MAX} bytes came before connection.open")
+        if self.expected is not None:
+            return data
+        size = len(frames.PROTOCOL_HEADER)
+        self._header, rest = (self._header + data)[:size], (self._header + data)[size:]
+        if self._header in PROTOCOL_HEADERS:
+            handshake.start(self)
+            return rest
+        if len(self._header) == size:
+            self.write_buffer.append([frames.PROTOCOL_HEADER])
+            self.disconnect()
+        return b""
+
+    def _connection_command(self, number: int, command: Command) -> None:
+        if number == 0 and isinstance(command, methods.ConnectionClose):
+            self._drain(lambda: self._release().then(self._confirm_close))
+        elif not self.established:
+            handshake.advance(self, number, command)
+        elif number:
+            self._open_channel(number, command)
+        elif isinstance(command, methods.ConnectionUpdateSecret):
+            self.run_exclusively(handshake.update_secret, command)
+        elif not isinstance(command, methods.ConnectionBlocked | methods.ConnectionUnblocked):
+            raise AmqpError(Code.CHANNEL_ERROR, "unexpected method in connection state running")
+
+    def _open_channel(self, number: int, command: Command) -> None:
+        if isinstance(command, methods.ChannelCloseOk):
+            return  # both sides closed at once
+        if not isinstance(command, methods.ChannelOpen):
+            raise AmqpError(Code.CHANNEL_ERROR, "expected 'channel.open'")
+        if number in self._channels:
+            raise AmqpError(Code.CHANNEL_ERROR, "second 'channel.open' seen")
+        if len(self._channels) >= self.channel_max:
+            raise AmqpError(
+                Code.NOT_ALLOWED,
+                f"number of channels opened ({len(self._channels)}) has reached the negotiated channel_max "
+                f"({self.channel_max})",
+            )
+        self._channels[number] = Channel(self, number)
+        self.send(methods.ChannelOpenOk(), number)
+
+    def _adjust(self) -> None:
+        """Pause or resume deliveries and reading."""
+        if self.closing:
+            return
+        delivering = not (self.write_buffer.full or self._draining)
+        if delivering != self.delivering:
+            self.delivering = delivering
+            for channel in list(self._channels.values()):
+                try:
+                    channel.set_delivering(self.delivering)
+                except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
+                    self.fail(error)
+        self.reading_paused = (
+            not self.delivering or self._exclusive is not None or self._held_bytes > HELD_BYTES_MAX
+        )
+        if not self.reading_paused:
+            self._driver.reading_resumed()
+
+    def _drain(self, then: Callable[[], None]) -> None:
+        """Stop reading and delivering, and call `then` once the commands received so far have taken effect."""
+        if not self._draining:
+            self._draining = True
+            self._adjust()
+            all_done([channel.drain() for channel in list(self._channels.values())]).then(lambda _: then())
+
+    def _confirm_close(self, _: Promise[None]) -> None:
+        self.send(methods.ConnectionCloseOk())
+        self.disconnect()
+
+    def _release(self) -> Promise[None]:
+        closing: list[Promise[Any] | None] = []
+        if not self._released:
+            self._released = True
+            for channel in list(self._channels.values()):
+                channel.release()
+                closing.append(channel.released)
+            closing += [state.close() for state in self._states.values()]
+            self._channels.clear()
+            self.login.close()
+            if self.established:
+                self.broker.close()
+        return all_done(closing)
+
+    def _on_login_revoked(self, reason: str) -> None:
+        self.finish(Unavailable(f"{reason}; connect and log in again"))
