@@ -114,12 +114,14 @@ class TopicAdmin:
         return convert(found, list[SubscriptionInfo])
 
     async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
+        was_known, started_ms = self._metadata.catalogue.topic(name) is not None, self._clock.wall_ms()
         topic = await self._add_to_catalogue(kind, name, settings)
+        is_new = not was_known and topic.created_ms >= started_ms
         if self._metadata.catalogue.topic_by_id(topic.topic_id) is None:
             raise NotFound(f"{name} was deleted while it was being created; create it again")
         await self._replicas.wait_opened(topic)
         queue = topic.settings
-        if isinstance(queue, QueueSettings) and (queue.auto_delete or queue.expires_ms is not None):
+        if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
             await self._touch(topic)
         warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
         return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
