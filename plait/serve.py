@@ -67,6 +67,8 @@ WILDCARD_HOSTS = ("0.0.0.0", "::")
 """Wildcard hosts, which can be bound but not advertised."""
 
 AMQP_PORT = 5672
+AMQP_RECORD_BYTES = 17 << 20
+"""The default record size limit with AMQP: RabbitMQ's 16 MiB for the body, and room for the properties."""
 
 Address = tuple[str, int]
 HTTP = "http"
@@ -270,6 +272,7 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
 async def _serve(settings: Settings, plan: StartupPlan) -> None:
     import trio
 
+    from gateways.common import metrics as client_metrics
     from gateways.native import metrics as native_metrics
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
@@ -313,6 +316,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 each.siblings = gateways
                 nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node
+            metrics.sources.append(partial(client_metrics.put, listeners=gateways))
             metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
             _enable_gc()
@@ -413,12 +417,12 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     from node.metadata.controller import ControllerSettings
     from node.monitoring.resource_monitor import space_thresholds
     from node.node import NodeSettings
-    from plait.wire.batch import MAX_BATCH_BYTES, BatchLimits
+    from plait.wire.batch import MAX_BATCH_BYTES, MAX_RECORD_BYTES, BatchLimits
     from replication.peers.settings import PeerSettings
     from replication.storage.settings import StorageSettings
 
     addresses = plan.addresses
-    record_bytes = settings.max_record_bytes
+    record_bytes = settings.max_record_bytes or (AMQP_RECORD_BYTES if addresses.amqp else MAX_RECORD_BYTES)
     storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
     if settings.storage.min_free_bytes is not None:
         low, critical = space_thresholds(settings.storage.min_free_bytes)

@@ -6,7 +6,6 @@ the bytes that were published. Those with a meaning in Plait are also stored und
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import lru_cache
@@ -19,13 +18,10 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.properties import Properties, decode_properties, encode_properties, with_headers
 from gateways.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
 from plait.wire import delivery
-from plait.wire.records import Record, read_headers
-
-Headers = Sequence[tuple[str, bytes | None]]
+from plait.wire.batch import Record, packed_headers, read_headers
+from plait.wire.routing import EXCHANGE, ROUTING_KEY
 
 PROPERTIES = "amqp.properties"
-EXCHANGE = "plait.exchange"
-ROUTING_KEY = "plait.routing-key"
 KEY = "plait.key"
 """The application header in which a consumer gets the key of a record."""
 SHORT_BYTES_MAX = 255
@@ -50,14 +46,12 @@ _RESERVED_PREFIXES = ("plait.", "amqp.")
 class Incoming:
     """What the properties of a published message mean to the broker."""
 
-    headers: Headers
-    """The record's headers."""
+    headers: bytes
+    """The record's headers, encoded."""
     properties: bytes
     """The encoded properties without the BCC header."""
-    table: Table
-    """The application headers."""
-    cc: tuple[str, ...]
-    bcc: tuple[str, ...]
+    more_keys: tuple[str, ...]
+    """The routing keys in the CC and BCC headers."""
     user_id: bytes | None
     reply_to: bytes | None
 
@@ -74,7 +68,7 @@ class Envelope:
 
 
 def read_incoming(properties: bytes) -> Incoming:
-    """Validate and translate encoded properties. Raises AmqpError or BadRequest."""
+    """Validate and translate encoded properties. Raises AmqpError."""
     return (_cached_incoming if len(properties) <= CACHED_BYTES_MAX else _incoming)(properties)
 
 
@@ -110,7 +104,7 @@ def _incoming(encoded: bytes) -> Incoming:
         raise AmqpError(Code.SYNTAX_ERROR, f"cannot decode the message properties: {error}") from None
     if "expiration" in properties:
         properties["expiration"] = _expiration(properties["expiration"])
-    cc, bcc = _routing_keys(table, "CC"), _routing_keys(table, "BCC")
+    more_keys = _routing_keys(table, "CC") + _routing_keys(table, "BCC")
     if "BCC" in table:
         del table["BCC"]
         encoded = with_headers(encoded, {}, ("BCC",))
@@ -119,8 +113,6 @@ def _incoming(encoded: bytes) -> Incoming:
         for name, value in table.items()
         if name in _OPTIONS or not name.startswith(_RESERVED_PREFIXES)
     }
-    if not _OPTIONS.isdisjoint(headers):
-        delivery.read_delivery(headers.items())  # an invalid option must not fail a batch shared with others
     for name, header in _TEXT_PROPERTIES.items():
         if name in properties:
             headers[header] = properties[name]
@@ -128,7 +120,7 @@ def _incoming(encoded: bytes) -> Incoming:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
     headers[PROPERTIES] = encoded
     user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
-    return Incoming(tuple(headers.items()), encoded, table, cc, bcc, user_id, reply_to)
+    return Incoming(packed_headers(list(headers.items())), encoded, more_keys, user_id, reply_to)
 
 
 def _expiration(text: bytes) -> bytes:
@@ -150,8 +142,8 @@ def _routing_keys(table: Table, name: str) -> tuple[str, ...]:
     return tuple(key for key in keys if isinstance(key, str))
 
 
-def _envelope(packed_headers: bytes, key: bytes | None, queue: str) -> Envelope:
-    pairs = read_headers(packed_headers)
+def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
+    pairs = read_headers(packed)
     headers = dict(pairs)
     properties = _published_properties(headers) or encode_properties(_converted_properties(headers, key))
     if deaths := death_headers(pairs, queue):

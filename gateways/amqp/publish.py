@@ -1,7 +1,58 @@
-"""basic.publish."""
+"""basic.publish and confirm.select."""
 
 from __future__ import annotations
 
-from gateways.amqp.channel import Handlers
+from functools import partial
 
-HANDLERS: Handlers = {}
+from gateways.amqp import methods
+from gateways.amqp.channel import Channel, Handlers
+from gateways.amqp.confirms import PublishTracker
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.message import Incoming, read_incoming
+from gateways.amqp.parser import COMMAND_BYTES, Publish
+from replication.runtime.actor import Promise
+
+
+def _publish(channel: Channel, publish: Publish) -> None:
+    if publish.method.immediate:
+        raise AmqpError(Code.NOT_IMPLEMENTED, "immediate=true")
+    limit_bytes = channel.broker.limits.max_record_bytes
+    if publish.body_bytes > limit_bytes:
+        reason = f"message size {publish.body_bytes} is larger than configured max size {limit_bytes}"
+        raise AmqpError(Code.PRECONDITION_FAILED, reason)
+    message = read_incoming(publish.properties)
+    if message.user_id is not None:
+        _check_user(message.user_id, channel.session.user)
+    store = partial(_store, channel, publish, message)
+    size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
+    tracker = channel.state(PublishTracker)
+    if channel.transaction is None:
+        tracker.add(publish, store, size_bytes)
+    else:
+        channel.transaction.add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
+
+
+def _store(channel: Channel, publish: Publish, message: Incoming) -> Promise[int]:
+    method, client = publish.method, channel.session.client
+    return channel.broker.exchanges.publish(
+        method.exchange, method.routing_key, publish.body, message.headers, client, more_keys=message.more_keys
+    )
+
+
+def _check_user(user_id: bytes, user: str) -> None:
+    if user_id != user.encode():
+        reason = (
+            f"user_id property set to '{user_id.decode(errors='replace')}' but authenticated user was '{user}'"
+        )
+        raise AmqpError(Code.PRECONDITION_FAILED, reason)
+
+
+def _select(channel: Channel, method: methods.ConfirmSelect) -> None:
+    if channel.transaction is not None:
+        raise AmqpError(Code.PRECONDITION_FAILED, "cannot switch from tx to confirm mode")
+    channel.state(PublishTracker).confirming = True
+    if not method.no_wait:
+        channel.send(methods.ConfirmSelectOk())
+
+
+HANDLERS: Handlers = {Publish: _publish, methods.ConfirmSelect: _select}

@@ -12,7 +12,7 @@ from gateways.amqp import frames, handshake, methods
 from gateways.amqp.channel import Channel, Handlers, all_done
 from gateways.amqp.codec import Method, encode_method
 from gateways.amqp.errors import AmqpError, Code, translate
-from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, HELD_BYTES_MAX, LOGIN_BYTES_MAX, TICK_S
+from gateways.amqp.limits import CHANNELS_MAX, FINISH_S, FRAME_BYTES_MAX, HELD_BYTES_MAX, LOGIN_BYTES_MAX, TICK_S
 from gateways.amqp.parser import Command, CommandParser
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Driver
@@ -90,7 +90,10 @@ class Session:
         self._states: dict[type[SessionState], SessionState] = {}
         self._held_bytes = 0
         self._exclusive: trio.CancelScope | None = None
+        self._blocked: dict[object, None] = {}
         self._draining = False
+        self._finishing: PlaitError | None = None
+        self._finishing_s = 0.0
         self._released = False
         self._since_heartbeat_s = 0.0
 
@@ -138,7 +141,11 @@ class Session:
             self.fail(self._parse_error)
 
     def tick(self) -> None:
-        """Send two heartbeats per negotiated timeout. Called every TICK_S."""
+        """Send two heartbeats per negotiated timeout, and limit the wait of `finish`. Called every TICK_S."""
+        if self._finishing is not None:
+            self._finishing_s += TICK_S
+            if self._finishing_s > FINISH_S:
+                self.end(self._finishing)
         self._since_heartbeat_s += TICK_S
         if self.established and 0 < self.heartbeat_timeout_s / 4 <= self._since_heartbeat_s:
             self._since_heartbeat_s = 0.0
@@ -153,6 +160,7 @@ class Session:
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
+        self._finishing = error
         self._drain(lambda: self.end(error))
 
     def end(self, error: PlaitError) -> None:
@@ -215,6 +223,18 @@ class Session:
         self._held_bytes -= size_bytes
         if self.reading_paused and self._held_bytes <= HELD_BYTES_MAX // 2:
             self._adjust()
+
+    def block(self, publisher: object, reason: str) -> None:
+        """Tell the client that its publishes are waiting, until every blocked `publisher` calls `unblock`."""
+        if not self._blocked and "connection.blocked" in self.capabilities:
+            self.send(methods.ConnectionBlocked(reason))
+        self._blocked[publisher] = None
+
+    def unblock(self, publisher: object) -> None:
+        if publisher in self._blocked:
+            del self._blocked[publisher]
+            if not self._blocked and "connection.blocked" in self.capabilities:
+                self.send(methods.ConnectionUnblocked())
 
     def run_exclusively(self, handler: Callable[[Session, M], Awaitable[None]], method: M) -> None:
         """Run an async handler of a connection method. No input is processed meanwhile."""

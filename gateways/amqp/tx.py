@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, ChannelState, Handlers
+from gateways.amqp.confirms import PublishTracker
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.limits import TRANSACTION_BYTES_MAX
 
@@ -61,6 +62,8 @@ class Transaction(ChannelState):
 
 
 def _select(channel: Channel, _: methods.TxSelect) -> None:
+    if channel.state(PublishTracker).confirming:
+        raise AmqpError(Code.PRECONDITION_FAILED, "cannot switch from confirm to tx mode")
     channel.transaction = channel.state(Transaction)
     channel.send(methods.TxSelectOk())
 

@@ -236,9 +236,12 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = False
     max_record_bytes: Annotated[
-        int,
-        Meta(ge=1, le=64 << 20, description="Maximum record size", extra={"unit": "bytes", "shape": "SIZE"}),
-    ] = 1 << 20
+        Annotated[int, Meta(ge=1, le=64 << 20)] | None,
+        Meta(
+            description="Maximum record size",
+            extra={"unit": "bytes", "shape": "SIZE", "default": "1MiB, or 17MiB with AMQP"},
+        ),
+    ] = None
     connections_max: Annotated[
         int, Meta(ge=1, description="Client connection limit; lowered to fit the file descriptor limit")
     ] = 20_000
