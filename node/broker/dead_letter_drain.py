@@ -12,6 +12,7 @@ from typing import Any
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
 from cluster.model.subscription_commands import ExpireSubscription
+from cluster.model.topic_settings import has_dead_letter_target
 from node.metadata.service import Metadata
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import DescribeRpc
@@ -44,7 +45,7 @@ class DeadLetterProbe:
         try:
             await self._metadata.read_barrier()  # the local settings or partition list may be stale
             topic = self._catalogue.topic_by_id(topic.topic_id) or topic
-            if topic.kind == "queue" and topic.settings.dead_letter is None:
+            if topic.kind == "queue" and not has_dead_letter_target(topic.settings):
                 return False
             for pending in [self._rpc.call(group, DescribeRpc()) for group in topic.groups]:
                 found = await pending.wait()

@@ -23,10 +23,12 @@ COMPACTED = "compacted"
 UNDECODABLE = "undecodable"
 DEAD_LETTER_CYCLE = "dead-letter-cycle"
 DEAD_LETTER_UNSET = "dead-letter-unset"
+DEAD_LETTER_UNROUTABLE = "dead-letter-unroutable"
 DELETED = "deleted"
 DISCARD_REASONS = (
     *record_state.REASONS.values(),
     *(PURGED, RETENTION, SEEK, COMPACTED, UNDECODABLE, DEAD_LETTER_CYCLE, DEAD_LETTER_UNSET, DELETED),
+    DEAD_LETTER_UNROUTABLE,
 )
 """Snapshots, `describe` and metric labels all use these strings, so they never change."""
 

@@ -123,7 +123,7 @@ def _cost_of(command: list[Any], costs: Costs) -> int:
         case [Command.ACK_IN_TRANSACTION, _, _, subscription, items]:
             # Never split, because it must be atomic.
             return max(1, sum(costs(subscription, first, last) for _, first, last in items))
-        case [Command.REDELIVER | Command.REDELIVERED, *_]:
+        case [Command.REDELIVER | Command.REDELIVERED | Command.ROUTE_DEAD_LETTERS, *_]:
             return ENTRY_RANGES_MAX
         case [Command.DROP | Command.DEAD_LETTER, _, records, *_]:
             return max(1, min(int(records), ENTRY_RANGES_MAX))  # each record may be a separate range

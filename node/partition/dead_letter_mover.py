@@ -9,7 +9,7 @@ import structlog
 
 from node.partition.publish import Published
 from node.records.cache import RecordCache
-from node.state.dead_letter_outbox import DeadLetterSource, Outbox, StateLookup, pack_dead_letters
+from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource, Outbox, StateLookup, pack_dead_letters
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise
@@ -45,6 +45,22 @@ class OutboxOwner(Protocol):
     def delivery_state(self) -> StateLookup: ...
 
 
+class BlockedWarning:
+    """Logs why a queue's dead letters are blocked, when the error changes or once per WARNING_INTERVAL_MS."""
+
+    def __init__(self, queue: str, clock: Clock) -> None:
+        self._queue = queue
+        self._clock = clock
+        self._last_error = ""
+        self._repeat_ns = 0
+
+    def log(self, target: str, error: str) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if error != self._last_error or now_ns >= self._repeat_ns:
+            self._last_error, self._repeat_ns = error, now_ns + WARNING_INTERVAL_MS * 1_000_000
+            _logger.warning("dead letters wait", queue=self._queue, target=target, error=error)
+
+
 class DeadLetterMover:
     """Publishes pending dead letters to the dead-letter queue, one batch at a time. Runs on the leader."""
 
@@ -75,8 +91,7 @@ class DeadLetterMover:
         self._moving = False
         self.problem = ""
         """The error that is blocking the move, or an empty string."""
-        self._last_warning = ""
-        self._next_warning_ns = 0  # earliest time to repeat the same warning
+        self._warning = BlockedWarning(origin.queue, clock)
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -86,17 +101,18 @@ class DeadLetterMover:
 
     def poll(self) -> None:
         """Start the background task if there are dead letters to move."""
-        if self._term and self._state.outbox and not self._moving and self._current_target:
+        if self._term and self._state.outbox.has_head and not self._moving and self._current_target:
             self._moving = True
             self._tasks.spawn(f"{self._origin.queue}/dead-letters", self._move_all)
 
     @property
     def _current_target(self) -> str:
-        return self._state.outbox.target.queue or self.target
+        replicated = self._state.outbox.target.queue
+        return "" if replicated == VIA_EXCHANGE else replicated or self.target
 
     async def _move_all(self) -> None:
         try:
-            while self._state.outbox and (term := self._term) and (target := self._current_target):
+            while self._state.outbox.has_head and (term := self._term) and (target := self._current_target):
                 replicated_target = self._state.outbox.target
                 try:
                     batch, moved = await pack_dead_letters(
@@ -112,14 +128,8 @@ class DeadLetterMover:
                     self.problem = ""
                 except PlaitError as error:
                     self.problem = error.message
-                    self._warn(target, str(error))
+                    self._warning.log(target, str(error))
                     await self._clock.sleep_until(self._clock.monotonic_ns() + MOVE_RETRY_MS * 1_000_000)
         finally:
             self._moving, self.problem = False, ""
             self._source.clear()
-
-    def _warn(self, target: str, error: str) -> None:
-        now_ns = self._clock.monotonic_ns()
-        if error != self._last_warning or now_ns >= self._next_warning_ns:
-            self._last_warning, self._next_warning_ns = error, now_ns + WARNING_INTERVAL_MS * 1_000_000
-            _logger.warning("dead letters wait", queue=self._origin.queue, target=target, error=error)

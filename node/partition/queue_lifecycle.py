@@ -15,7 +15,7 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import QueueSettings, Settings
+from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
 from node.delivery.lease_owners import is_connection
 from node.dispatch.consumer import Consumer
 from node.partition.context import PartitionContext
@@ -80,7 +80,7 @@ class QueueLifecycle:
     def apply_settings(self, settings: Settings) -> None:
         if isinstance(settings, QueueSettings) and self._is_first_partition:
             self._auto_delete, self._expires_ms = settings.auto_delete, settings.expires_ms
-            self._has_dead_letter_queue = settings.dead_letter is not None
+            self._has_dead_letter_queue = has_dead_letter_target(settings)
 
     def set_term(self, term: int, log_time_ms: int, *, alone: bool) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0. `alone` means a single-node cluster."""

@@ -14,11 +14,12 @@ from typing import Any
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE
-from cluster.model.topic_settings import QueueSettings
+from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
 from node.delivery.record_state import Rules
 from node.groups.controlled_shutdown import choose_successor
 from node.partition.context import PartitionContext
 from node.records.entries import Command
+from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
@@ -83,14 +84,14 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     if not isinstance(settings, QueueSettings) or version < outbox.target.version:
         return []
     features = context.features()
-    has_dead_letter_queue = settings.dead_letter is not None
+    has_dead_letter_queue = has_dead_letter_target(settings)
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
     commands: list[list[Any]] = []
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= ATTRIBUTES_FEATURE:
         commands.append([Command.CONFIGURE, QUEUE_SUBSCRIPTION, list(rules)])
-    target = settings.dead_letter or ""
+    target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
     if (
-        commands or target != outbox.target.queue or (outbox and not target)
+        commands or target != outbox.target.queue or (outbox.has_head and not target)
     ) and features >= EXTENDED_OPERATIONS_FEATURE:
         commands.append([Command.SET_DEAD_LETTER_TARGET, target, version])
     return commands

@@ -170,6 +170,14 @@ class Command(IntEnum):
     """(subscription, first, last): discard the head of the outbox to break a dead-letter cycle."""
     TRIM_DEAD_LETTERS = 71
     """(offset, lost): like TRIM, after dropping the pending dead letters below `lost`."""
+    ROUTE_DEAD_LETTERS = 130
+    """([exchange, routing key, default key], [[first, last, target groups, is cycle], ...], deleted groups): fix
+    the targets of the head of the outbox (node/state/routed_dead_letters.py). Records with none are discarded.
+    """
+    DEAD_LETTERS_ROUTED = 131
+    """(target group, batch number, queue): confirm that a target stored a routed batch. An empty queue name says
+    that the target was deleted instead.
+    """
     REDRIVE_PASSED = 72
     """(subscription, number): confirm that the next partition received the redrive's unused limit."""
     SETTINGS_BARRIER = 73
@@ -219,6 +227,8 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.MAKE_DURABLE: EXTENDED_OPERATIONS_FEATURE,
     Command.ACK_SOFT: EXTENDED_OPERATIONS_FEATURE,
     Command.DROP_DEAD_LETTER_CYCLE: EXTENDED_OPERATIONS_FEATURE,
+    Command.ROUTE_DEAD_LETTERS: ACCOUNTING_FEATURE,
+    Command.DEAD_LETTERS_ROUTED: ACCOUNTING_FEATURE,
     Command.TRIM_DEAD_LETTERS: EXTENDED_OPERATIONS_FEATURE,
     Command.REDRIVE_PASSED: EXTENDED_OPERATIONS_FEATURE,
     Command.SETTINGS_BARRIER: EXTENDED_OPERATIONS_FEATURE,

@@ -15,10 +15,13 @@ from typing import Any, NamedTuple
 
 import trio
 
+from cluster.model.names import RESERVED_CHARACTER
 from node.delivery.record_state import OVERFLOW, REASONS, DeadLetterRange, RecordState
 from node.records.cache import RecordCache
+from node.state.routed_dead_letters import OutboxEntry, RoutedDeadLetters
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
 from plait.wire.checks import TIMESTAMP_MS_MAX
+from plait.wire.dead_letter_counts import COUNTS, DeathCount, counted, counts_header, read_counts
 from plait.wire.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_error, unseen_deaths
 from plait.wire.delivery import ONCE, read_delivery
 from plait.wire.errors import BadRequest, BatchInvalid
@@ -28,6 +31,8 @@ OUTBOX_PRODUCERS = 1 << 62
 """The first producer id reserved for outboxes and redrives. An outbox adds its Raft group number."""
 REDIRECTED = 1 << 61
 """Bit set in an outbox's producer id once its dead-letter queue has been changed."""
+ROUTED_PRODUCERS = OUTBOX_PRODUCERS + REDIRECTED
+"""The first producer id for dead letters that an exchange routed. `producer_of` never returns one of these."""
 GROUP_BITS = 32
 """The bits of an outbox's producer id that hold the Raft group number."""
 MOVE_RECORDS = 256
@@ -47,19 +52,6 @@ SEQUENCES = 1 << 31
 """Sequence numbers wrap around at this value (KIP-98)."""
 
 
-class OutboxEntry(NamedTuple):
-    """Consecutive records that were dead-lettered together."""
-
-    first: int
-    last: int
-    reason: int
-    """A key of `record_state.REASONS`."""
-    log_time_ms: int
-    """When the records were dead-lettered."""
-    error: str = ""
-    """The text that the consumer rejected them with."""
-
-
 class DeadLetterTarget(NamedTuple):
     """The queue that receives an outbox's dead letters."""
 
@@ -74,6 +66,8 @@ class DeadLetterTarget(NamedTuple):
 
 
 NO_TARGET = DeadLetterTarget("", 0)
+VIA_EXCHANGE = RESERVED_CHARACTER
+"""Stands for the target queue of an outbox whose dead letters an exchange routes."""
 
 
 class Outbox:
@@ -83,12 +77,22 @@ class Outbox:
         self.epoch = 0  # incremented when records that may have been sent are dropped
         self.moved = 0  # records moved in this epoch
         self.target = NO_TARGET
-        self.records = 0  # total records in `_waiting`
+        self.records = 0  # total records in `_waiting` and `routed`
+        self.routed = RoutedDeadLetters()
         self._error_bytes = 0  # total size of the error texts in `_waiting`
         self._waiting: deque[OutboxEntry] = deque()  # in dead-lettering order; the first entry never grows
 
     def __bool__(self) -> bool:
+        return self.records > 0
+
+    @property
+    def has_head(self) -> bool:
+        """Whether any pending records have not been routed by an exchange."""
         return bool(self._waiting)
+
+    def entries(self) -> Iterator[OutboxEntry]:
+        """Iterate over the records that have not been routed, in dead-lettering order."""
+        return iter(self._waiting)
 
     def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int, error: str = "") -> None:
         """Append dead-lettered ranges, merging adjacent ones. The first entry may be in flight, so never grows."""
@@ -154,6 +158,14 @@ class Outbox:
         self.records -= last - first + 1
         return True
 
+    def take(self, first: int, last: int) -> OutboxEntry | None:
+        """Remove and return records for `routed`, if the outbox starts with them. They still count as pending."""
+        head = self._waiting[0] if self._waiting else None
+        if head is None or not self.complete(first, last, sent=False):
+            return None
+        self.records += last - first + 1
+        return head._replace(last=last)
+
     def drop_before(self, before: int) -> None:
         """Drop the pending records below offset `before`.
 
@@ -171,7 +183,8 @@ class Outbox:
         self._recount()
 
     def _recount(self) -> None:
-        self.records = sum(each.last - each.first + 1 for each in self._waiting)
+        routed = (each.entry for batch in self.routed.unfinished() for each in batch.ranges)
+        self.records = sum(each.records for each in chain(self._waiting, routed))
         self._error_bytes = sum(len(each.error.encode()) for each in self._waiting)
 
     def cancel(self, limit: int, *, head: bool) -> list[Range]:
@@ -196,14 +209,17 @@ class Outbox:
 
     def snapshot(self) -> list[Any]:
         waiting = [list(each if each.error else each[:-1]) for each in self._waiting]  # as older nodes expect
+        if routed := self.routed.snapshot():
+            return [self.moved, waiting, self.epoch, routed]
         return [self.moved, waiting, *([self.epoch] if self.epoch else ())]
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Outbox:
         """Rebuild an outbox. Partition snapshots up to version 2 store no reason, which then means overflow."""
         outbox = cls()
-        outbox.moved, waiting, *epoch = snapshot
-        outbox.epoch = epoch[0] if epoch else 0
+        outbox.moved, waiting, *later = snapshot
+        outbox.epoch = later[0] if later else 0
+        outbox.routed = RoutedDeadLetters.restored(later[1] if len(later) > 1 else [])
         for first, last, *rest in waiting:
             outbox._waiting.append(OutboxEntry(first, last, *(rest or (OVERFLOW, 0))))
         outbox._recount()
@@ -259,6 +275,25 @@ def is_outbox_of_queue(producer_id: int) -> bool:
     return producer_id >= OUTBOX_PRODUCERS and (number == 0 or bool(producer_id & REDIRECTED))
 
 
+def unseen_queues(source: RecordCache, record: Record, origin: DeadLetterSource, state: RecordState) -> list[str]:
+    """Return the queues that have dead-lettered a record since its last delivery, starting with `origin`."""
+    if state.deliveries > 0 or origin.subscription:  # only consumers dead-letter a topic's records
+        return []
+    came_unseen = is_outbox_of_queue(source.producer_id(record.offset))
+    return [origin.queue, *(each.queue for each in (unseen_deaths(record.headers) if came_unseen else ()))]
+
+
+def with_death(
+    record: Record, entry: OutboxEntry, origin: DeadLetterSource, state: RecordState, unseen: Sequence[str]
+) -> list[tuple[str, bytes | None]]:
+    """Return the headers of a record's dead letter. `unseen` is the result of `unseen_queues`."""
+    times = entry.log_time_ms, state.first_delivery_ms if state.deliveries else 0
+    event = Death(REASONS[entry.reason], origin.queue, record.offset, state.deliveries, *times)
+    headers = died(kept_headers(record), event, len(unseen[1:]))
+    optional = (SUBSCRIPTION, origin.subscription), (ERROR, entry.error)
+    return [*headers, *((name, text.encode()) for name, text in optional if text)]
+
+
 async def pack_dead_letters(
     source: RecordCache, outbox: Outbox, origin: DeadLetterSource, state_of: StateLookup
 ) -> tuple[bytes, Range]:
@@ -271,17 +306,14 @@ async def pack_dead_letters(
 
     def dead_letter_headers(record: Record) -> Headers | None:
         state = state_of(record.offset)
-        reason = REASONS[head.reason]
-        times = head.log_time_ms, state.first_delivery_ms if state.deliveries else 0
-        event = Death(reason, origin.queue, record.offset, state.deliveries, *times)
-        was_seen = state.deliveries > 0 or origin.subscription  # only consumers dead-letter a topic's records
-        came_unseen = not was_seen and is_outbox_of_queue(source.producer_id(record.offset))
-        unseen = unseen_deaths(record.headers) if came_unseen else []
-        if not was_seen and target in (event.queue, *(each.queue for each in unseen)):
+        unseen = unseen_queues(source, record, origin, state)
+        if target in unseen:
             return None
-        headers = died(kept_headers(record), event, len(unseen))
-        optional = (SUBSCRIPTION, origin.subscription), (ERROR, head.error)
-        return [*headers, *((name, text.encode()) for name, text in optional if text)]
+        headers = with_death(record, head, origin, state, unseen)
+        if any(name == COUNTS for name, _ in record.headers):  # it passed through a dead-letter exchange
+            event = DeathCount(origin.queue, REASONS[head.reason], 1, head.log_time_ms)
+            headers.append(counts_header(counted(read_counts(record.headers), event)))
+        return headers
 
     return await pack_head(source, outbox, producer_of(origin.group, outbox.target), dead_letter_headers)
 
@@ -320,6 +352,15 @@ async def pack_head(
             if following <= head.last:
                 await source.load(following)
     return builder.build() if sending else b"", (head.first, first - 1)
+
+
+async def read_records(source: RecordCache, first: int, last: int) -> Iterable[Record]:
+    """Return the records from `first` on: at least one, and none after `last`. Raises StorageDamaged."""
+    while True:
+        records, following = _cached_records(source, first, last)
+        if following > first:
+            return records
+        await source.load(first)
 
 
 def _cached_records(source: RecordCache, first: int, last: int) -> tuple[Iterable[Record], int]:

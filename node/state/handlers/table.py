@@ -45,6 +45,8 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.SET_DEAD_LETTER_TARGET: dead_letters.set_target,
     Command.DEAD_LETTERED: dead_letters.dead_lettered,
     Command.DROP_DEAD_LETTER_CYCLE: dead_letters.drop_cycle,
+    Command.ROUTE_DEAD_LETTERS: dead_letters.route,
+    Command.DEAD_LETTERS_ROUTED: dead_letters.routed,
     Command.REDRIVE: redrive.redrive,
     Command.REDRIVE_STEP: redrive.redrive_step,
     Command.REDRIVEN: redrive.redriven,

@@ -29,6 +29,8 @@ def create(
     max_backlog_bytes: Size = NOT_GIVEN,
     overflow: Literal["refuse", "block", "drop-oldest", "dead-letter"] | None = None,
     dead_letter: str | None = None,
+    dead_letter_exchange: str | None = None,
+    dead_letter_routing_key: str | None = None,
     max_record_bytes: Size = NOT_GIVEN,
     setting: Pairs = None,
     timing: TimingFlags = TimingFlags(),  # noqa: B008 - frozen
@@ -55,6 +57,10 @@ def create(
         Overflow policy when the queue is full. Default refuse.
     dead_letter
         Name of the dead-letter queue.
+    dead_letter_exchange
+        Exchange that routes dead letters, instead of --dead-letter. "" is the default exchange.
+    dead_letter_routing_key
+        Routing key for --dead-letter-exchange. Defaults to each message's own.
     max_record_bytes
         Maximum message size. Defaults to the broker's limit.
     setting
@@ -68,6 +74,8 @@ def create(
         "max_backlog_bytes": max_backlog_bytes,
         "overflow": NOT_GIVEN if overflow is None else overflow,
         "dead_letter": NOT_GIVEN if dead_letter is None else dead_letter,
+        "dead_letter_exchange": NOT_GIVEN if dead_letter_exchange is None else dead_letter_exchange,
+        "dead_letter_routing_key": NOT_GIVEN if dead_letter_routing_key is None else dead_letter_routing_key,
         **timing.to_settings(),
         **dispatch.to_settings(),
         "max_record_bytes": max_record_bytes,

@@ -204,7 +204,7 @@ def _pending_dead_letters(found: Description) -> list[str]:
     waiting: Counter[str] = Counter()
     for each in found.details.get("partitions_detail", []):
         waiting[each.get("dead_letters_problem", "")] += each.get("dead_letters", 0)
-    target = found.settings.get("dead_letter")
+    target = found.settings.get("dead_letter") or "the queues of its dead-letter exchange"
     return [
         f"{_pluralize(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
         for problem, count in sorted(waiting.items())
@@ -237,7 +237,7 @@ def parse_setting(text: str) -> tuple[str, Any]:
         key += "_ms"
         if value.isdigit() and int(value):
             raise ValueError(f"{text} has no unit; write for example {value}s or {value}ms")
-    if key == "dead_letter":  # a queue may be named 007 or yes
+    if key.startswith("dead_letter"):  # a queue may be named 007 or yes
         return key, None if value == "none" else value
     try:
         return key, _parse_value(key, value)
