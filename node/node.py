@@ -38,6 +38,7 @@ from node.broker.direct_replies import DirectReplies
 from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.facade import Broker
+from node.broker.dead_letter_router import CatalogueRouter
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver
 from node.groups.controlled_shutdown import ControlledShutdown
@@ -508,6 +509,7 @@ class Node:
             on_leadership=self._on_group_leadership,
             delete=lambda topic: self.metadata.submit_nowait(DeleteTopic(topic.name, topic.topic_id, 0)),
             has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),
+            dead_letter_router=CatalogueRouter(self.metadata),
         )
 
     # event handlers

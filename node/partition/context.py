@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 
@@ -19,6 +19,8 @@ from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import SendBatch
 from node.partition.discard_log import DiscardLog
 from node.records.validation import BatchValidator
+from node.state.routed_dead_letters import Route
+from plait.wire.dead_letters import Headers
 from plait.wire.errors import Unavailable
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
@@ -27,6 +29,25 @@ from replication.runtime.environment import Clock, Tasks
 
 async def _no_dead_letters(_: Topic) -> bool:
     return False
+
+
+class DeadLetterRouter(Protocol):
+    """The catalogue lookups for a queue's dead-letter exchange."""
+
+    async def current_route(self, queue: str) -> Route:
+        """Bring the catalogue up to date, and return the queue's settings. Raises PlaitError."""
+
+    def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
+        """Route a message from an exchange in the queue's namespace."""
+
+    def leads_to(self, source: Topic, queue: str) -> bool:
+        """Return whether the dead-letter exchange of `source` has a path to `queue`."""
+
+    def queue_name(self, group: int) -> str:
+        """Return the name of a Raft group's queue or topic, or an empty string if it is unknown."""
+
+    async def find_queue(self, group: int) -> str:
+        """Like `queue_name`, but waits for a stale catalogue. Raises PlaitError."""
 
 
 @dataclass(slots=True)
@@ -67,6 +88,7 @@ class PartitionContext:
     """Deletes exactly this topic from the catalogue, never a later one with the same name."""
     has_pending_dead_letters: Callable[[Topic], Awaitable[bool]] = _no_dead_letters
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
+    dead_letter_router: DeadLetterRouter | None = None
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)

@@ -61,6 +61,7 @@ class ExchangeMover:
         self._state = state
         self._source = source
         self._context = context
+        assert context.dead_letter_router is not None
         self._router = context.dead_letter_router
         self._submit = submit
         self._traffic = traffic

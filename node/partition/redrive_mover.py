@@ -14,6 +14,7 @@ from cluster.model.features import ACCOUNTING_FEATURE
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
 from node.records.cache import RecordCache
+from node.records.dead_letter_routing import with_source_route
 from node.records.entries import Command
 from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head, subscription_of
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -78,6 +79,7 @@ class RedriveMover:
         self._submit = submit
         self._term = 0
         self._running = False
+        self._is_source: dict[str, bool] = {}  # by queue; cached for one step
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -161,6 +163,7 @@ class RedriveMover:
         until = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
         skipped: dict[str, int] = {}
+        self._is_source.clear()
         for letter in await _read(source, shared.window.free_ranges(first, until - 1) if first < until else []):
             offset = letter.offset
             if spec.origin and spec.origin not in letter.origins[:1]:
@@ -235,14 +238,18 @@ class RedriveMover:
         """Return the queue named `origin`, or None and the reason why it is not a valid target.
 
         A producer can forge the origin header, so the queue must be in the requester's namespace and must use this
-        queue as its dead-letter queue.
+        queue as its dead-letter queue, directly or through an exchange.
         """
         queue = self._context.topic(origin) if origin.startswith(spec.namespace) else None
         if queue is None:
             return None, NO_QUEUE
         if queue.kind != "queue":  # every subscription would get the message again
             return None, FROM_TOPIC
-        return (queue, "") if queue.settings.dead_letter == self._origin.queue else (None, OTHER_DEAD_LETTER_QUEUE)
+        if origin not in self._is_source:
+            router, own = self._context.dead_letter_router, self._origin.queue
+            is_routed = router is not None and router.leads_to(queue, own)
+            self._is_source[origin] = is_routed or queue.settings.dead_letter == own
+        return (queue, "") if self._is_source[origin] else (None, OTHER_DEAD_LETTER_QUEUE)
 
     async def _move(self, source: RecordCache, term: int, target: str) -> None:
         """Move the next batch for a target, if there is one."""
@@ -259,7 +266,7 @@ class RedriveMover:
         if part.startswith("#"):
             await self._redeliver(source, term, target, int(part[1:]), int(target_group))
             return
-        batch, moved = await pack_head(source, outbox, redrive.producer_id(group), kept_headers)
+        batch, moved = await pack_head(source, outbox, redrive.producer_id(group), lambda record: with_source_route(kept_headers(record), name))
         if term == self._term:
             await self._context.send_dead_letters(
                 TargetPartition(name, int(part), int(target_group)), group, batch

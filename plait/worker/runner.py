@@ -98,10 +98,11 @@ class Runner:
             )
         consumer = await source.consume(self._client, policy.concurrency)
         await consumer.start()
+        is_routed = settings.get("dead_letter_exchange") is not None
         logger.info(
             "%s is consuming %s (concurrency %d, max attempts %d, dead letters go to %s)",
             *(self._handler.name, source, policy.concurrency, self._max_attempts),
-            settings.get("dead_letter") or source.dead_letter,
+            "its exchange" if is_routed else settings.get("dead_letter") or source.dead_letter,
         )
         return consumer
 

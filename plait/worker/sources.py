@@ -36,8 +36,10 @@ class QueueSource:
         return f"queue {self.name}"
 
     async def declare(self, client: Client) -> Declared:
-        """Create the queue if needed, and give it a dead-letter queue if it has none."""
+        """Create the queue if needed, and give it a dead-letter queue if it has no dead-letter target."""
         queue = await client.queue(self.name, **self.settings)
+        if queue.settings.get("dead_letter_exchange") is not None:
+            return Declared(queue, queue.settings)
         await _create_if_missing(client, queue.settings.get("dead_letter") or self.dead_letter)
         if not queue.settings.get("dead_letter"):
             with _explain_refusal(self):

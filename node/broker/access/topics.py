@@ -9,8 +9,10 @@ from msgspec import convert
 from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
 from node.broker.access.control import RIGHTS
+from node.broker.access.dead_letter_exchanges import exchange_key
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
+from node.broker.dead_letter_router import exchange_leads_to
 from node.broker.filtered_fetch import FetchFrom
 from node.broker.requests import map_result
 from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo
@@ -127,7 +129,7 @@ class SessionQueues:
         for topic in catalogue.topics():
             shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
             targets = [topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)]
-            if key in targets and topic.name.startswith(spec.namespace):
+            if (key in targets or exchange_leads_to(catalogue, topic, key)) and topic.name.startswith(spec.namespace):
                 sources[topic.name] = topic.kind
         for source in [spec.origin] if sources.get(spec.origin) == "queue" else sources:
             # a subscription only receives its own records again, as after a seek
@@ -193,6 +195,9 @@ class SessionSubscriptions:
 
 
 def _may_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> bool:
+    exchange = exchange_key(guard, source, settings)
+    if exchange is not None and not (guard.may(source, "read") and guard.is_granted(exchange, "write")):
+        return False
     target = settings.get("dead_letter")
     return not (isinstance(target, str) and target) or (guard.may(source, "read") and guard.may(target, "write"))
 
@@ -201,4 +206,7 @@ def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) ->
     """Dead-lettering copies messages, so it needs read on the source and write on the target."""
     if not _may_dead_letter(guard, source, settings):
         guard.require("read", source)
+        exchange = exchange_key(guard, source, settings)
+        if exchange is not None and not guard.is_granted(exchange, "write"):
+            guard.refuse(f"write permission on exchange {guard.names.owner(exchange)[1]!r:.300}")
         guard.require("write", settings["dead_letter"])
