@@ -34,11 +34,11 @@ from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.consumer import Attachments
 from node.broker.dead_letter_drain import AutoDeleter, DeadLetterProbe
+from node.broker.dead_letter_router import CatalogueRouter
 from node.broker.direct_replies import DirectReplies
 from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.facade import Broker
-from node.broker.dead_letter_router import CatalogueRouter
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver
 from node.groups.controlled_shutdown import ControlledShutdown

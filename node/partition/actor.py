@@ -89,7 +89,9 @@ class Partition(Actor):
         self._settings_barrier = SettingsBarrier(context, self.state)
         self.lifecycle = QueueLifecycle(topic, number, self.state, context, self.schedule_turn)
         post = partial(self.post, always=True)
-        self.movers = Movers(context, topic, number, self.state, log, self._dead_lettered, post, self.publishes.traffic)
+        self.movers = Movers(
+            context, topic, number, self.state, log, self._dead_lettered, post, self.publishes.traffic
+        )
         self.subscription_sync = SubscriptionSync(
             context, topic, number, self.state, log, self.dispatcher, self.publishes.traffic, self._post_or_reject
         )

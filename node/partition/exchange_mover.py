@@ -1,4 +1,4 @@
-"""The leader's side of a dead-letter exchange: routes pending dead letters once, then sends them to each target."""
+"""The leader's side of a dead-letter exchange: routes dead letters once, then sends them to each target."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class Movers:
             dead_lettered,
             lambda gone: self._submit([Command.DROP_DEAD_LETTER_CYCLE, QUEUE_SUBSCRIPTION, *gone]),
         )
-        self._make_exchange = lambda: ExchangeMover(
+        self._make_exchange: Callable[[], ExchangeMover] = lambda: ExchangeMover(
             origin, state, RecordCache(log, context.tasks), context, self._submit, traffic
         )
         self.apply_settings(topic.settings)

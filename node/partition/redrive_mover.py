@@ -266,7 +266,12 @@ class RedriveMover:
         if part.startswith("#"):
             await self._redeliver(source, term, target, int(part[1:]), int(target_group))
             return
-        batch, moved = await pack_head(source, outbox, redrive.producer_id(group), lambda record: with_source_route(kept_headers(record), name))
+        batch, moved = await pack_head(
+            source,
+            outbox,
+            redrive.producer_id(group),
+            lambda record: with_source_route(kept_headers(record), name),
+        )
         if term == self._term:
             await self._context.send_dead_letters(
                 TargetPartition(name, int(part), int(target_group)), group, batch

@@ -43,7 +43,8 @@ def death_counts(headers: Headers, route: Route, queue: str, reason: str, time_m
     ttl = values.get(TTL) or b""
     ttl_ms = int(ttl) if ttl.isdigit() and len(ttl) < 20 else None
     exchange, keys = _text(values.get(EXCHANGE)), tuple(_visible_keys(values, route))
-    return counted(read_counts(headers), DeathCount(queue, reason, 1, time_ms, exchange, keys, ttl_ms))
+    name = "" if route.default_key == queue else route.default_key
+    return counted(read_counts(headers), DeathCount(queue, reason, 1, time_ms, exchange, keys, ttl_ms, name=name))
 
 
 def _visible_keys(values: Mapping[str, bytes | None], route: Route) -> list[str]:

@@ -34,6 +34,8 @@ class DeathCount(msgspec.Struct, frozen=True, omit_defaults=True):
     """The message's own TTL, which dead-lettering removed."""
     first: bool = False
     """Whether this was the message's first dead-letter event."""
+    name: str = ""
+    """The queue's name within its namespace, if that is known and differs from `queue`."""
 
 
 _decode = msgspec.json.Decoder(list[DeathCount]).decode

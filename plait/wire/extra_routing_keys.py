@@ -1,4 +1,4 @@
-"""The record headers that keep a message's CC and BCC routing keys, so that its dead letter is routed with them."""
+"""The record headers that keep a message's CC and BCC routing keys, for routing its dead letter."""
 
 from __future__ import annotations
 

@@ -129,7 +129,9 @@ class SessionQueues:
         for topic in catalogue.topics():
             shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
             targets = [topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)]
-            if (key in targets or exchange_leads_to(catalogue, topic, key)) and topic.name.startswith(spec.namespace):
+            if (key in targets or exchange_leads_to(catalogue, topic, key)) and topic.name.startswith(
+                spec.namespace
+            ):
                 sources[topic.name] = topic.kind
         for source in [spec.origin] if sources.get(spec.origin) == "queue" else sources:
             # a subscription only receives its own records again, as after a seek

@@ -47,7 +47,15 @@ def test_events_of_dead_letter_queues_are_counted():
 
 @pytest.mark.parametrize(
     "value",
-    [None, b"", b"{}", b"[1]", b'[{"queue":"\xff"}]', b'[{"x":' + b"[" * 16_000, b'[{"queue":"a","reason":"b","count":-1,"time_ms":0}]'],
+    [
+        None,
+        b"",
+        b"{}",
+        b"[1]",
+        b'[{"queue":"\xff"}]',
+        b'[{"x":' + b"[" * 16_000,
+        b'[{"queue":"a","reason":"b","count":-1,"time_ms":0}]',
+    ],
     ids=range(7),
 )
 def test_forged_header_is_ignored(value):
