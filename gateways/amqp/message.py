@@ -19,6 +19,7 @@ from gateways.amqp.properties import Properties, decode_properties, encode_prope
 from gateways.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
 from plait.wire import delivery
 from plait.wire.batch import Record, packed_headers, read_headers
+from plait.wire.extra_routing_keys import BCC, CC, keys_header
 from plait.wire.routing import EXCHANGE, ROUTING_KEY
 
 PROPERTIES = "amqp.properties"
@@ -104,7 +105,7 @@ def _incoming(encoded: bytes) -> Incoming:
         raise AmqpError(Code.SYNTAX_ERROR, f"cannot decode the message properties: {error}") from None
     if "expiration" in properties:
         properties["expiration"] = _expiration(properties["expiration"])
-    more_keys = _routing_keys(table, "CC") + _routing_keys(table, "BCC")
+    cc, bcc = _routing_keys(table, "CC"), _routing_keys(table, "BCC")
     if "BCC" in table:
         del table["BCC"]
         encoded = with_headers(encoded, {}, ("BCC",))
@@ -118,9 +119,10 @@ def _incoming(encoded: bytes) -> Incoming:
             headers[header] = properties[name]
     if priority := properties.get("priority", b"\0")[0]:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
+    headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
     headers[PROPERTIES] = encoded
     user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
-    return Incoming(packed_headers(list(headers.items())), encoded, more_keys, user_id, reply_to)
+    return Incoming(packed_headers(list(headers.items())), encoded, cc + bcc, user_id, reply_to)
 
 
 def _expiration(text: bytes) -> bytes:
@@ -146,7 +148,7 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
     pairs = read_headers(packed)
     headers = dict(pairs)
     properties = _published_properties(headers) or encode_properties(_converted_properties(headers, key))
-    if deaths := death_headers(pairs, queue):
+    if deaths := death_headers(pairs):
         properties = with_headers(properties, deaths)
     exchange = _short_text(headers.get(EXCHANGE) or b"")
     routing_key = _short_text(headers.get(ROUTING_KEY, queue.encode()) or b"")

@@ -43,8 +43,8 @@ async def drained(queue):
     """Wait until a queue has no backlog and no pending dead letters, and return its discards."""
     with trio.fail_after(120):
         while True:
-            found = await queue.describe()
-            if not any(each["dead_letters"] or each["backlog"] for each in found.details["partitions_detail"]):
+            backlog, found = await queue.backlog(), await queue.describe()
+            if not backlog.records and not found.details["partitions_detail"][0]["dead_letters"]:
                 return found.discarded
             await trio.sleep(0.1)
 
@@ -160,7 +160,7 @@ async def test_redrive_restores_the_route_within_a_namespace(site):
 
 @secured
 async def test_setting_needs_read_on_the_queue_and_write_on_the_exchange(site):
-    user = await site.user("user", configure=".*", read="jobs", write="dlx")
+    user = await site.user("user", configure="*", read="jobs", write="dlx")
     for name, exchange, missing in (
         ("other", "dlx", "read permission on 'other'"),
         ("jobs", "secret", "write permission on exchange 'secret'"),
@@ -196,7 +196,7 @@ async def _fan_out_through_leader_changes(world):
 
         for name in ("jobs", "a", "jobs", "jobs"):
             with trio.fail_after(10):
-                while not is_sending():
+                while not is_sending():  # noqa: ASYNC110 - replicas have no event for it
                     await trio.sleep(0.000_2)
             await trio.sleep(world.random.uniform(0, 0.01))
             world.cut_off(world.leader(name))
@@ -206,7 +206,7 @@ async def _fan_out_through_leader_changes(world):
         assert await drained(jobs) == {}
         for target in targets:
             assert [each.value for each in await take(target, len(values))] == values
-            assert (await target.describe()).details["partitions_detail"][0]["backlog"] == 0
+            assert await drained(target) == {}
 
 
 @pytest.mark.parametrize("seed", sampled(range(8), [0]))
