@@ -32,9 +32,9 @@ from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import FEATURES
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
+from node.broker.access.dead_letter_router import CatalogueRouter
 from node.broker.consumer import Attachments
 from node.broker.dead_letter_drain import AutoDeleter, DeadLetterProbe
-from node.broker.dead_letter_router import CatalogueRouter
 from node.broker.direct_replies import DirectReplies
 from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
 from node.broker.exclusive_queues import ExclusiveQueues

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from cluster.model.dead_letter_counts import DeathCount, read_counts
 from gateways.amqp.tables import Table, Timestamp
-from plait.wire.dead_letter_counts import DeathCount, read_counts
 from plait.wire.dead_letters import Headers
 
 _REASONS = {"overflow": "maxlen", "max-deliveries": "delivery_limit"}

@@ -10,6 +10,7 @@ from typing import Any
 import trio
 
 from cluster.admission.rates import NS_PER_MS
+from cluster.model.dead_letter_counts import counts_header, cycle_queues
 from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
@@ -31,7 +32,6 @@ from node.state.dead_letter_outbox import (
 from node.state.machine import PartitionState
 from node.state.routed_dead_letters import OutboxEntry, Route
 from plait.wire.batch import BatchBuilder, Record
-from plait.wire.dead_letter_counts import counts_header, cycle_queues
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise
 

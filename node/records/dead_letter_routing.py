@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from cluster.model.dead_letter_counts import DeathCount, counted, read_counts
 from node.state.routed_dead_letters import Route
-from plait.wire.dead_letter_counts import DeathCount, counted, read_counts
 from plait.wire.dead_letters import Headers
 from plait.wire.delivery import TTL
 from plait.wire.extra_routing_keys import BCC, CC, read_keys

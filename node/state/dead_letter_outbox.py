@@ -15,13 +15,13 @@ from typing import Any, NamedTuple
 
 import trio
 
+from cluster.model.dead_letter_counts import COUNTS, DeathCount, counted, counts_header, read_counts
 from cluster.model.names import RESERVED_CHARACTER
 from node.delivery.record_state import OVERFLOW, REASONS, DeadLetterRange, RecordState
 from node.records.cache import RecordCache
 from node.state.routed_dead_letters import OutboxEntry, RoutedDeadLetters
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
 from plait.wire.checks import TIMESTAMP_MS_MAX
-from plait.wire.dead_letter_counts import COUNTS, DeathCount, counted, counts_header, read_counts
 from plait.wire.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_error, unseen_deaths
 from plait.wire.delivery import ONCE, read_delivery
 from plait.wire.errors import BadRequest, BatchInvalid

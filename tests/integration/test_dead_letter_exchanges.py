@@ -7,8 +7,8 @@ import trio
 
 import plait
 from cluster.auth.principal import ANONYMOUS, Principal
+from cluster.model.dead_letter_counts import read_counts
 from node.broker.exchanges import BindingInfo, ExchangeInfo
-from plait.wire.dead_letter_counts import read_counts
 from tests.integration.test_cluster_simulated import simulate
 from tests.integration.virtual_logins import secured
 from tests.sampling import sampled

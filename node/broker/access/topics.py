@@ -10,9 +10,9 @@ from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
 from node.broker.access.control import RIGHTS
 from node.broker.access.dead_letter_exchanges import exchange_key
+from node.broker.access.dead_letter_router import exchange_leads_to
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
-from node.broker.dead_letter_router import exchange_leads_to
 from node.broker.filtered_fetch import FetchFrom
 from node.broker.requests import map_result
 from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo

@@ -2,7 +2,7 @@
 
 import pytest
 
-from plait.wire.dead_letter_counts import (
+from cluster.model.dead_letter_counts import (
     COUNTS,
     COUNTS_BYTES_MAX,
     DeathCount,

@@ -1,4 +1,4 @@
-"""Answers a partition's questions about its dead-letter exchange from this node's catalogue."""
+"""Resolves a queue's dead-letter exchange in the queue's namespace, from this node's catalogue."""
 
 from __future__ import annotations
 
