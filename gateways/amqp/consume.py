@@ -2,6 +2,106 @@
 
 from __future__ import annotations
 
-from gateways.amqp.channel import Handlers
+from gateways.amqp import methods
+from gateways.amqp.channel import Channel, Handlers, all_done
+from gateways.amqp.consume_queue import Gets, QueueConsumer
+from gateways.amqp.consumers import Consumer, Consumers
+from gateways.amqp.errors import AmqpError, Code
 
-HANDLERS: Handlers = {}
+LIVE_PREFETCH_CLIENT = "py-amqp"
+"""Celery's client. Celery raises the prefetch limit for each countdown task that it holds, and expects this to
+apply to its running consumers. Other clients expect a per-consumer limit to apply only to later consumers.
+"""
+
+
+async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consumer:
+    """Choose the kind of consumer."""
+    return QueueConsumer(channel, method, channel.queue_name(method.queue))
+
+
+async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
+    consumer = await _new_consumer(channel, method)
+    if channel.closed:
+        return
+    consumer.consumers.add(consumer)
+    await consumer.start()
+    if not method.no_wait:
+        channel.send(methods.BasicConsumeOk(consumer.tag))
+    consumer.active = not channel.closed
+    consumer.poll()
+
+
+async def _cancel(channel: Channel, method: methods.BasicCancel) -> None:
+    consumers = channel.state(Consumers)
+    if (consumer := consumers.by_tag.get(method.consumer_tag)) is not None:
+        await all_done([consumers.remove(consumer)]).wait()
+    if not method.no_wait:
+        channel.send(methods.BasicCancelOk(method.consumer_tag))
+
+
+def _qos(channel: Channel, method: methods.BasicQos) -> None:
+    if method.prefetch_size:
+        raise AmqpError(Code.NOT_IMPLEMENTED, f"prefetch_size!=0 ({method.prefetch_size})")
+    consumers = channel.state(Consumers)
+    channel.send(methods.BasicQosOk())
+    if method.is_global:
+        consumers.shared_prefetch = method.prefetch_count
+    else:
+        consumers.prefetch = method.prefetch_count
+    for consumer in consumers.by_tag.values():
+        if not method.is_global:
+            consumer.prefetch = method.prefetch_count
+        consumer.on_prefetch_changed()
+    consumers.poll()
+
+
+def _settle(channel: Channel, tag: int, multiple: bool, action: str) -> None:
+    consumers = channel.state(Consumers)
+    unacked = consumers.unacked
+    taken = unacked.take(tag, multiple)
+    if channel.transaction is None:
+        consumers.settle(taken, action)
+        return
+
+    def commit() -> None:
+        unacked.unreserve(taken)
+        consumers.settle(taken, action)
+
+    if taken:
+        unacked.reserve(taken)
+        channel.transaction.add_settlement(commit, unacked.roll_back)
+
+
+def _ack(channel: Channel, method: methods.BasicAck) -> None:
+    _settle(channel, method.delivery_tag, method.multiple, "ack")
+
+
+def _nack(channel: Channel, method: methods.BasicNack) -> None:
+    _settle(channel, method.delivery_tag, method.multiple, "return" if method.requeue else "reject")
+
+
+def _reject(channel: Channel, method: methods.BasicReject) -> None:
+    _settle(channel, method.delivery_tag, False, "return" if method.requeue else "reject")
+
+
+def _recover(channel: Channel, method: methods.BasicRecover | methods.BasicRecoverAsync) -> None:
+    if not method.requeue:
+        raise AmqpError(Code.NOT_IMPLEMENTED, "requeue=false")
+    if isinstance(method, methods.BasicRecover):
+        channel.send(methods.BasicRecoverOk())
+    consumers = channel.state(Consumers)
+    consumers.settle(consumers.unacked.take(0, True), "return")
+
+
+HANDLERS: Handlers = {
+    methods.BasicConsume: _consume,
+    methods.BasicCancel: _cancel,
+    methods.BasicCancelOk: lambda channel, _: None,  # some clients answer a cancel notification
+    methods.BasicQos: _qos,
+    methods.BasicGet: lambda channel, method: channel.state(Gets).get(method),
+    methods.BasicAck: _ack,
+    methods.BasicNack: _nack,
+    methods.BasicReject: _reject,
+    methods.BasicRecover: _recover,
+    methods.BasicRecoverAsync: _recover,
+}

@@ -267,7 +267,7 @@ class Attachment:
         delivered = self._proxies[partition].delivered
         if seen is None:
             return Loss(blame, *delivered)
-        blame = Blame.KEEP if keep else Blame.NONE if excused else Blame.ALL
+        blame = Blame.KEEP if keep else Blame.ALL
         return Loss(blame, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
 
     def detach(

@@ -142,7 +142,10 @@ class ConsumerService:
             check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         if isinstance(topic.settings, QueueSettings):
             if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
-                raise InUse(f"{topic.name} is an exclusive queue that belongs to another connection")
+                raise InUse(
+                    f"{topic.name} is an exclusive queue that belongs to another connection",
+                    reason="exclusive_queue",
+                )
         elif options.exclusive:
             raise BadRequest(f"{topic.name} is a topic; only a queue can have an exclusive consumer")
 

@@ -254,4 +254,7 @@ def _ended_error() -> PlaitError:
 
 
 def single_active_error(queue: str) -> PlaitError:
-    return BadRequest(f"{queue} has a single active consumer, so it does not support receive; use consume")
+    return BadRequest(
+        f"{queue} has a single active consumer, so it does not support receive; use consume",
+        reason="single_active_consumer",
+    )

@@ -1,0 +1,218 @@
+"""Takes messages from a queue, for a consumer or for basic.get."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from gateways.amqp import methods
+from gateways.amqp.channel import Channel, ChannelState, all_done
+from gateways.amqp.consume_unacked import Item
+from gateways.amqp.consumers import CONSUMER_TIMEOUT_MS, PREFETCH_DEFAULT, Consumer, Consumers, integer_argument
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.message import envelope_of
+from gateways.amqp.properties import with_headers
+from gateways.amqp.queues import locked
+from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
+from plait.wire.errors import InUse, NotFound, PlaitError
+from plait.wire.records import Record, iterate_run
+from replication.runtime.actor import Promise
+
+WRITE_BYTES = 64 * 1024
+"""Size of the messages that a consumer writes before it checks the write buffer again."""
+
+
+class QueueConsumer(Consumer):
+    def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str) -> None:
+        super().__init__(channel, method, queue)
+        self._exclusive = method.exclusive
+        self._priority = integer_argument(method.arguments, "x-priority", -(1 << 63), 0)
+        self._attachment: Attachment | None = None
+        self._waiting: deque[tuple[int, LeasedRun, Iterator[Record]]] = deque()
+        """Leased records that the write buffer or a prefetch limit holds back, with their partition."""
+        self._written: dict[int, tuple[int, int]] = {}
+        """The (lease id, offset) of the last record written, by partition."""
+        self._auto_acks: dict[Promise[None], None] = {}
+        self._paused = self._throttled = self._stopped = False
+        self._error: PlaitError | None = None
+
+    async def start(self) -> None:
+        client = self.channel.session.client
+        options = ConsumerOptions(self._limit(), 0, client, self._priority, self._exclusive, hold=True)
+        attaching = self.channel.broker.consumers.attach(self.queue, "", options, self._on_leased, self._on_closed)
+        attaching.then(self._on_attached)
+        await all_done([attaching]).wait()
+        if error := attaching.error or self._error:
+            raise _explain(self.channel, self.queue, error)
+
+    def poll(self) -> None:
+        attachment = self._attachment
+        if attachment is None or self._stopped:
+            return
+        while self._waiting and (room := self.room) > 0:
+            self._write_some(attachment, room)
+        paused = not (self.active and self.channel.session.delivering)
+        if paused != self._paused:
+            self._paused = paused
+            attachment.pause() if paused else attachment.resume()
+        # Leave further messages to other consumers while the channel's limit holds these back.
+        throttled = bool(self._waiting and self.consumers.shared_prefetch)
+        if throttled != self._throttled:
+            self._throttled = throttled
+            attachment.throttle(throttled)
+
+    def on_prefetch_changed(self) -> None:
+        if self._attachment is not None:
+            self._attachment.set_prefetch(self._limit())
+
+    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None]:
+        assert self._attachment is not None, "only an attached consumer delivers"
+        return self._attachment.settle_until_applied(partition, action, items)
+
+    def stop(self) -> Promise[Any] | None:
+        self._stopped = True
+        self._waiting.clear()
+        if self._attachment is None or self._error is not None:
+            return None
+        # With `keep`, settlements that are still on their way remain valid.
+        keep = self.no_ack or not self.channel.closed
+        return all_done([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
+
+    def _limit(self) -> int:
+        limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
+        return min(filter(None, limits), default=PREFETCH_DEFAULT)
+
+    def _on_attached(self, attaching: Promise[Attachment]) -> None:
+        self._attachment = attaching.value
+        if self._stopped:
+            self.stop()
+
+    def _on_leased(self, partition: int, runs: list[LeasedRun]) -> None:
+        try:
+            for leased in runs:
+                self._waiting.append((partition, leased, iterate_run(leased.run)))
+            self.poll()
+        except Exception as error:
+            self.channel.fail(error)
+
+    def _on_closed(self, error: PlaitError) -> None:
+        """The queue was deleted or stayed unavailable, or the user may no longer read it."""
+        self._error = error
+        if self.active:
+            self.cancel()
+
+    def _write_some(self, attachment: Attachment, room: int) -> None:
+        """Write up to `room` messages of the first waiting run."""
+        partition, (lease_id, deliveries, run, _), records = self._waiting[0]
+        queue, size_bytes = self.queue, 0
+        messages: list[tuple[bytes, bytes, bytes, int]] = []
+        for record in records:
+            envelope, body = envelope_of(record, queue), record.value or b""
+            properties = envelope.properties if deliveries == 1 else _counted(envelope.properties, deliveries)
+            messages.append((envelope.route, properties, body, record.offset))
+            size_bytes += len(body) + len(properties)
+            if len(messages) == room or size_bytes >= WRITE_BYTES:
+                break
+        last = messages[-1][3]
+        if last == run.last_offset:
+            self._waiting.popleft()
+        self._written[partition] = lease_id, last
+        self.write(messages, partition, lease_id, deliveries > 1)
+        if self.no_ack:
+            acked = attachment.settle_until_applied(partition, "ack", [(lease_id, messages[0][3], last)])
+            self._auto_acks[acked] = None
+            acked.then(self._auto_acks.pop)
+
+
+class _Fetched:
+    """The messages that a channel holds from one queue through basic.get."""
+
+    def __init__(self, settle: Callable[[int, str, Sequence[Item]], Promise[None]]) -> None:
+        self._settle = settle
+        self.unacked = 0
+        self.timeout_ms = CONSUMER_TIMEOUT_MS
+
+    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None]:
+        return self._settle(partition, action, items)
+
+
+class Gets(ChannelState):
+    """Serves basic.get."""
+
+    def __init__(self, channel: Channel) -> None:
+        super().__init__(channel)
+        self._unacked = channel.state(Consumers).unacked
+        self._sources: dict[tuple[int, int], _Fetched] = {}
+        """By (topic id, partition), so that the messages of one partition are requeued together."""
+
+    async def get(self, method: methods.BasicGet) -> None:
+        channel, queue = self.channel, self.channel.queue_name(method.queue)
+        request_id = channel.session.env.random.randbytes(8).hex()
+        options = ReceiveOptions(request_id, 0, 1, 0, 0, channel.session.client, hold=True)
+        receiving = channel.broker.receiver.receive(queue, "", options)
+        try:
+            received = await receiving.wait()
+        except PlaitError as error:
+            raise _explain(channel, queue, error) from None
+        finally:
+            if channel.closed and receiving.value is not None:
+                _release(receiving.value)
+        if channel.closed:
+            return
+        if not received.runs:
+            channel.send(methods.BasicGetEmpty())
+        for partition, (leased,) in received.runs.items():
+            self._deliver(received, partition, leased, queue, method.no_ack)
+
+    def _deliver(
+        self, received: ReceivedRecords, partition: int, leased: LeasedRun, queue: str, no_ack: bool
+    ) -> None:
+        unacked, key = self._unacked, (received.topic_id, partition)
+        self._sources = {each: source for each, source in self._sources.items() if source.unacked}
+        source = self._sources.setdefault(key, _Fetched(received.settle_until_applied))
+        source.unacked += 1
+        tag = unacked.last_tag = unacked.last_tag + 1
+        unacked.by_tag[tag] = (
+            source,
+            partition,
+            leased.lease_id,
+            leased.run.first_offset,
+            unacked.deadline_ns(source),
+        )
+        (record,) = iterate_run(leased.run)
+        envelope, redelivered = envelope_of(record, queue), leased.deliveries > 1
+        self.channel.send_content(
+            methods.BasicGetOk(tag, redelivered, envelope.exchange, envelope.routing_key, received.ready),
+            _counted(envelope.properties, leased.deliveries) if redelivered else envelope.properties,
+            record.value or b"",
+        )
+        if no_ack:
+            unacked.settle([unacked.by_tag.pop(tag)], "ack")
+
+
+def _release(received: ReceivedRecords) -> None:
+    """Requeue records that the client never got."""
+    for partition, runs in received.runs.items():
+        items = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
+        received.settle_until_applied(partition, "release", items)
+
+
+def _counted(properties: bytes, deliveries: int) -> bytes:
+    """Add the number of earlier deliveries to a message's headers."""
+    return with_headers(properties, {"x-delivery-count": deliveries - 1})
+
+
+def _explain(channel: Channel, queue: str, error: Exception) -> Exception:
+    """Use RabbitMQ's reply code and text where it has the same error."""
+    name = channel.describe("queue", queue)
+    if isinstance(error, NotFound):
+        return channel.not_found("queue", queue)
+    reason = error.details.get("reason") if isinstance(error, PlaitError) else None
+    if reason == "exclusive_queue":
+        return locked(channel, queue)
+    if reason == "single_active_consumer":
+        return AmqpError(Code.RESOURCE_LOCKED, f"{name} has a single active consumer; use basic.consume")
+    if isinstance(error, InUse):
+        return AmqpError(Code.ACCESS_REFUSED, f"{name} in exclusive use")
+    return error

@@ -1,0 +1,152 @@
+"""The unacknowledged messages of one channel: delivery tags, settlement, and the consumer timeout."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import chain, takewhile
+from typing import Any, Protocol
+
+import trio
+
+from gateways.amqp.channel import Channel, all_done
+from gateways.amqp.errors import AmqpError, Code
+from replication.runtime.actor import Promise
+from replication.runtime.turn import Stage
+
+NS_PER_MS = 1_000_000
+_NEVER_NS = 1 << 126
+
+Item = tuple[int, int, int]
+"""(lease id, first offset, last offset)."""
+
+
+class Source(Protocol):
+    """A consumer, or a queue read with basic.get."""
+
+    unacked: int
+    timeout_ms: int
+
+    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
+        """Apply "ack", "return" or "reject". A returned promise resolves once that has committed."""
+
+
+Delivery = tuple[Source, int, int, int, int]
+"""(source, partition, lease id, offset, time of the consumer timeout in ns)."""
+
+
+class Unacked:
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self._env = channel.session.env
+        self.last_tag = 0
+        self.by_tag: dict[int, Delivery] = {}
+        """In the order of delivery."""
+        self._in_transaction: dict[int, Delivery] = {}
+        self._unsent: dict[tuple[Source, int, str], list[Item]] = {}
+        self._settling: dict[Promise[None], None] = {}
+        self._unsent_settled: Promise[None] | None = None
+        self._timer = trio.CancelScope()
+        self._timer_ns = _NEVER_NS
+
+    def deadline_ns(self, source: Source) -> int:
+        """Return the time by which a message delivered now must be settled, and watch for it."""
+        deadline_ns = self._env.clock.monotonic_ns() + source.timeout_ms * NS_PER_MS
+        if deadline_ns < self._timer_ns:
+            self._set_timer(deadline_ns)
+        return deadline_ns
+
+    def take(self, tag: int, multiple: bool) -> dict[int, Delivery]:
+        """Remove the deliveries that an ack, nack or reject names. Raises AmqpError."""
+        by_tag = self.by_tag
+        if multiple and not tag:
+            self.by_tag = {}
+            return by_tag
+        if tag not in by_tag:
+            raise AmqpError(Code.PRECONDITION_FAILED, f"unknown delivery tag {tag}")
+        if not multiple:
+            return {tag: by_tag.pop(tag)}
+        return {each: by_tag.pop(each) for each in list(takewhile(tag.__ge__, by_tag))}
+
+    def reserve(self, taken: dict[int, Delivery]) -> None:
+        """Keep deliveries that an open transaction settles, until `unreserve` or `roll_back`."""
+        self._in_transaction.update(taken)
+
+    def unreserve(self, taken: dict[int, Delivery]) -> None:
+        for tag in taken:
+            del self._in_transaction[tag]
+
+    def roll_back(self) -> None:
+        if self._in_transaction:
+            self.by_tag = dict(sorted({**self.by_tag, **self._in_transaction}.items()))
+            self._in_transaction.clear()
+
+    def settle(self, deliveries: Iterable[Delivery], action: str) -> None:
+        """Settle deliveries at the end of the turn, with one command for each partition and action."""
+        unsent = self._unsent
+        for source, partition, lease_id, offset, _ in deliveries:
+            source.unacked -= 1
+            items = unsent.get((source, partition, action))
+            if items is None:
+                unsent[source, partition, action] = [(lease_id, offset, offset)]
+            elif (last := items[-1])[2] + 1 == offset and last[0] == lease_id:
+                items[-1] = lease_id, last[1], offset
+            else:
+                items.append((lease_id, offset, offset))
+        if unsent and self._unsent_settled is None:
+            settled = self._unsent_settled = Promise()
+            self._settling[settled] = None
+            settled.then(self._settling.pop)
+            if not self._env.turn.defer(Stage.ACTORS, partial(self._send, settled)):
+                self._send(settled)
+
+    def in_flight(self) -> Promise[Any] | None:
+        return next(iter(self._settling), None)
+
+    def settled(self) -> Promise[None]:
+        """Return a promise that resolves when the settlements so far have committed."""
+        return all_done(self._settling)
+
+    def close(self) -> list[Delivery]:
+        """Stop the timer, and remove and return all deliveries."""
+        self._timer.cancel()
+        self.roll_back()
+        return list(self.take(0, True).values())
+
+    def _send(self, settled: Promise[None]) -> None:
+        unsent, self._unsent, self._unsent_settled = self._unsent, {}, None
+        calls = []
+        try:
+            for (source, partition, action), items in unsent.items():
+                calls.append(source.settle(partition, action, items))
+        except Exception as error:  # this runs at the end of a turn, which a gateway bug must not stop
+            self._channel.fail(error)
+        only = calls[0] if len(calls) == 1 else None
+        (only or all_done(calls)).then(settled.complete_from)
+
+    def _set_timer(self, deadline_ns: int) -> None:
+        self._timer.cancel()
+        self._timer, self._timer_ns = trio.CancelScope(), deadline_ns
+        self._channel.session.node.tasks.spawn("amqp consumer timeout", self._watch, self._timer)
+
+    async def _watch(self, scope: trio.CancelScope) -> None:
+        clock = self._env.clock
+        with scope:
+            while True:
+                await clock.sleep_until(self._timer_ns)
+                held = chain(self.by_tag.values(), self._in_transaction.values())
+                first = min(held, key=lambda delivery: delivery[4], default=None)
+                if first is None:
+                    self._timer_ns = _NEVER_NS
+                    return
+                if first[4] <= clock.monotonic_ns():
+                    self._time_out(first[0])
+                    return
+                self._timer_ns = first[4]
+
+    def _time_out(self, source: Source) -> None:
+        reason = (
+            f"delivery acknowledgement on channel {self._channel.number} timed out. Timeout value used: "
+            f"{source.timeout_ms} ms. Acknowledge sooner, or raise x-consumer-timeout"
+        )
+        self._channel.fail(AmqpError(Code.PRECONDITION_FAILED, reason))

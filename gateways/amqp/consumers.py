@@ -1,0 +1,195 @@
+"""The consumers of one channel, and their prefetch limits.
+
+`Consumer` has what all kinds of consumer share. A subclass supplies the messages: it calls `write` from `poll`, or
+when they arrive, as long as `room` is positive.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+from typing import Any
+
+from gateways.amqp import frames, methods
+from gateways.amqp.channel import Channel, ChannelState, all_done
+from gateways.amqp.consume_unacked import Delivery, Item, Unacked
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.tables import Table
+from replication.runtime.actor import Promise
+
+PREFETCH_DEFAULT = 2_000
+"""The prefetch limit of a consumer that sets none, as for RabbitMQ's quorum queues."""
+CONSUMER_TIMEOUT_MS = 30 * 60_000
+CONSUMERS_MAX = 1_000
+"""Maximum consumers per channel."""
+
+
+class Consumer:
+    def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str) -> None:
+        self.channel = channel
+        self.consumers = consumers = channel.state(Consumers)
+        self.queue = queue
+        self.tag = method.consumer_tag or _new_tag(channel)
+        self.no_ack = method.no_ack
+        self.prefetch = consumers.prefetch
+        """The limit that basic.qos set for this consumer, or 0."""
+        self.timeout_ms = integer_argument(method.arguments, "x-consumer-timeout", 1, CONSUMER_TIMEOUT_MS)
+        self.unacked = 0
+        self.active = False
+        """True from consume-ok until the consumer ends."""
+        self._encoded_tag = self.tag.encode()
+
+    # implemented by subclasses
+
+    async def start(self) -> None:
+        """Prepare to deliver; consume-ok follows. If this raises or is cancelled, `stop` is called."""
+
+    def poll(self) -> None:
+        """Deliver waiting messages. Called when `room` may have grown or the write buffer has filled."""
+
+    def on_prefetch_changed(self) -> None:
+        """Called when `prefetch` or the channel's limit has changed, before `poll`."""
+
+    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
+        """Apply an "ack", "return" or "reject" from the client; see `Source`."""
+        return None
+
+    def stop(self) -> Promise[Any] | None:
+        """End the consumer. If the channel is still open, the client can settle its messages later.
+
+        Called again when the channel closes, if any are left. cancel-ok and close-ok wait for the promise.
+        """
+        return None
+
+    # called by subclasses
+
+    @property
+    def room(self) -> int:
+        """How many messages may be delivered now."""
+        if not (self.active and self.channel.session.delivering):
+            return 0
+        if self.no_ack:
+            return PREFETCH_DEFAULT
+        consumers = self.consumers
+        room = (self.prefetch or consumers.shared_prefetch or PREFETCH_DEFAULT) - self.unacked
+        return min(room, consumers.shared_prefetch - consumers.held) if consumers.shared_prefetch else room
+
+    def write(
+        self,
+        messages: Sequence[tuple[bytes, bytes, bytes, int]],
+        partition: int = 0,
+        lease_id: int = 0,
+        redelivered: bool = False,
+    ) -> None:
+        """Deliver at most `room` messages, each given as (`Envelope.route`, properties, body, offset)."""
+        channel, unacked = self.channel, self.consumers.unacked
+        number, frame_max, tag = channel.number, channel.session.frame_max, unacked.last_tag
+        by_tag, deadline_ns = (None, 0) if self.no_ack else (unacked.by_tag, unacked.deadline_ns(self))
+        encoded: list[bytes] = []
+        for route, properties, body, offset in messages:
+            tag += 1
+            encoded.append(frames.deliver(number, self._encoded_tag, tag, redelivered, route))
+            encoded.append(frames.content(number, properties, body, frame_max))
+            if by_tag is not None:
+                by_tag[tag] = self, partition, lease_id, offset, deadline_ns
+        unacked.last_tag = tag
+        if not self.no_ack:
+            self.unacked += len(messages)
+            self.consumers.held += len(messages)
+        channel.write([b"".join(encoded)])
+
+    def cancel(self) -> None:
+        """End the consumer on the broker's initiative, and tell the client."""
+        if self.consumers.by_tag.get(self.tag) is self:
+            self.consumers.remove(self)
+            if "consumer_cancel_notify" in self.channel.session.capabilities:
+                self.channel.send(methods.BasicCancel(self.tag, True))
+
+
+class Consumers(ChannelState):
+    def __init__(self, channel: Channel) -> None:
+        super().__init__(channel)
+        self.unacked = Unacked(channel)
+        self.by_tag: dict[str, Consumer] = {}
+        self.prefetch = 0
+        """The limit for each new consumer, or 0."""
+        self.shared_prefetch = 0
+        """The limit for all consumers together, or 0."""
+        self.held = 0
+        """The unacknowledged messages that count against `shared_prefetch`, which excludes those of basic.get."""
+
+    def add(self, consumer: Consumer) -> None:
+        if consumer.tag in self.by_tag:
+            raise AmqpError(Code.NOT_ALLOWED, f"attempt to reuse consumer tag '{consumer.tag}'")
+        if len(self.by_tag) >= CONSUMERS_MAX:
+            reason = f"reached maximum ({CONSUMERS_MAX}) of consumers per channel; open another channel"
+            raise AmqpError(Code.NOT_ALLOWED, reason)
+        self.by_tag[consumer.tag] = consumer
+
+    def remove(self, consumer: Consumer) -> Promise[Any] | None:
+        del self.by_tag[consumer.tag]
+        consumer.active = False
+        return consumer.stop()
+
+    def settle(self, taken: dict[int, Delivery], action: str) -> None:
+        """Settle deliveries taken from `unacked`, and use the room that this frees."""
+        freed: dict[Consumer, None] = {}
+        for delivery in taken.values():
+            if isinstance(source := delivery[0], Consumer):
+                self.held -= 1
+                freed[source] = None
+        self.unacked.settle(taken.values(), action)
+        if self.shared_prefetch and len(self.by_tag) > 1:
+            self.poll()
+        else:
+            for consumer in self.by_tag.values() if self.shared_prefetch else freed:
+                consumer.poll()
+
+    def poll(self) -> None:
+        """Let all consumers deliver. They take turns at being first, since they may share a limit."""
+        consumers = list(self.by_tag.values())
+        if consumers:
+            self.by_tag[consumers[0].tag] = self.by_tag.pop(consumers[0].tag)
+        for consumer in consumers:
+            consumer.poll()
+
+    def in_flight(self) -> Promise[Any] | None:
+        return self.unacked.in_flight()
+
+    def pause(self) -> None:
+        self.poll()
+
+    def resume(self) -> None:
+        self.poll()
+
+    def close(self) -> Promise[Any] | None:
+        """Requeue the unacknowledged messages, once the settlements that came before have committed."""
+        consumers, self.by_tag = dict.fromkeys(self.by_tag.values()), {}
+        for consumer in consumers:
+            consumer.active = False
+            consumer.poll()
+        deliveries = self.unacked.close()
+        consumers.update((source, None) for source, *_ in deliveries if isinstance(source, Consumer))
+        closed: Promise[None] = Promise()
+
+        def requeue(_: Promise[None]) -> None:
+            with self.channel.session.env.turn:
+                self.unacked.settle([each for each in deliveries if not isinstance(each[0], Consumer)], "return")
+                ends = [consumer.stop() for consumer in consumers]
+                all_done([self.unacked.settled(), *ends]).then(closed.complete_from)
+
+        self.unacked.settled().then(requeue)
+        return closed
+
+
+def integer_argument(arguments: Table, name: str, lowest: int, default: int) -> int:
+    """Read an argument of basic.consume. Raises AmqpError."""
+    value = arguments.get(name, default)
+    if type(value) is not int or value < lowest:
+        reason = f"invalid arg '{name}' for consumer: expected an integer of at least {lowest}, got {value!r:.60}"
+        raise AmqpError(Code.PRECONDITION_FAILED, reason)
+    return value
+
+
+def _new_tag(channel: Channel) -> str:
+    return "amq.ctag-" + base64.urlsafe_b64encode(channel.session.env.random.randbytes(16))[:22].decode()
