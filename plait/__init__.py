@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from plait.client.client import Topic as Topic
     from plait.client.client import connect as connect
     from plait.client.consumer import Consumer as Consumer
+    from plait.client.exchange import Exchange as Exchange
     from plait.client.group import GroupSubscription as GroupSubscription
     from plait.client.messages import Leased as Leased
     from plait.client.messages import Message as Message
@@ -86,6 +87,7 @@ _EXPORTS = {
     "plait.client.queue_admin": ("RedriveStatus", "Redriven"),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
     "plait.client.consumer": ("Consumer",),
+    "plait.client.exchange": ("Exchange",),
     "plait.client.group": ("GroupSubscription",),
     "plait.client.browse": ("Held", "Page", "Peeked", "PeekedMessage", "PendingRange", "Trace", "TraceEvent"),
     "plait.client.receive": ("ReceivedMessage",),

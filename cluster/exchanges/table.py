@@ -32,6 +32,9 @@ RESERVED_PREFIX = "amq."
 """Name prefix of built-in exchanges."""
 ALTERNATE_EXCHANGE = "alternate-exchange"
 """Argument naming the exchange for unroutable messages."""
+POLICY_ALTERNATE_EXCHANGE = "x-policy-alternate-exchange"
+"""The same from an imported RabbitMQ policy. Clients do not declare it, so a redeclaration does not compare it."""
+ALTERNATE_ARGUMENTS = (ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,10 @@ class Exchange:
     @property
     def alternate(self) -> str:
         """The exchange that receives unroutable messages, or an empty string if there is none."""
+        return self.declared_alternate or str(self.arguments.get(POLICY_ALTERNATE_EXCHANGE, ""))
+
+    @property
+    def declared_alternate(self) -> str:
         return str(self.arguments.get(ALTERNATE_EXCHANGE, ""))
 
     @property
@@ -229,10 +236,11 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
         raise BadRequest(
             f"exchange {command.name!r} needs the argument {DELAYED_MATCHING}: use one of {', '.join(MATCHERS)}"
         )
-    alternate: Any = command.arguments.get(ALTERNATE_EXCHANGE, "")
-    if not isinstance(alternate, str):
-        raise BadRequest(f"argument {ALTERNATE_EXCHANGE} must be an exchange name, not {alternate!r:.60}")
-    check_short_text("alternate exchange name", alternate)
+    for argument in ALTERNATE_ARGUMENTS:
+        alternate: Any = command.arguments.get(argument, "")
+        if not isinstance(alternate, str):
+            raise BadRequest(f"argument {argument} must be an exchange name, not {alternate!r:.60}")
+        check_short_text("alternate exchange name", alternate)
     return Exchange(
         command.host,
         command.name,
@@ -245,7 +253,7 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
 
 
 def _check_same(found: Exchange, requested: Exchange) -> None:
-    fields = ("type", "durable", "auto_delete", "internal", "alternate", "matching")
+    fields = ("type", "durable", "auto_delete", "internal", "declared_alternate", "matching")
     pairs = [(name, getattr(found, name), getattr(requested, name)) for name in fields]
     differing = [
         f"{name} is {current!r}, not {declared!r}" for name, current, declared in pairs if current != declared

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from gateways.native import browse, permissions, receive, transactions
+from gateways.native import browse, exchanges, permissions, receive, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.auth import USER_HANDLERS, login_handlers
 from gateways.native.fetch import Fetch
@@ -319,6 +319,7 @@ HANDLERS: dict[int, Handler] = {
     messages.GROUPS: groups,
     messages.DESCRIBE_GROUP: describe_group,
     **browse.HANDLERS,
+    **exchanges.HANDLERS,
     **permissions.HANDLERS,
     **receive.HANDLERS,
     **transactions.HANDLERS,
@@ -326,4 +327,4 @@ HANDLERS: dict[int, Handler] = {
     **topic_subscriptions.HANDLERS,
     **QUEUE_ADMIN_HANDLERS,
 }
-"""Handlers by request kind. Only PUBLISH has a payload."""
+"""Handlers by request kind. Only the publish requests have a payload."""

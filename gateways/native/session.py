@@ -21,6 +21,7 @@ from gateways.native.results import to_wire
 from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
+from plait.wire.exchanges import PublishToExchange
 from plait.wire.frames import FrameReader
 from plait.wire.users import AUTHENTICATE
 from replication.runtime.actor import Promise
@@ -318,7 +319,7 @@ class Session:
                     if self.hello is None
                     else "the login is not complete; the connection ends"
                 )
-            if payload and kind != messages.PUBLISH:
+            if payload and kind != messages.PUBLISH and kind != PublishToExchange.KIND:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             self.consumers.on_request(request)
             self._handlers[kind](self, request, payload)

@@ -15,7 +15,7 @@ from plait.wire.batch import BatchLimits, packed_headers, read_headers
 from plait.wire.builder import Headers
 from plait.wire.checks import NO_KEY, check_header_count, too_large
 from plait.wire.delivery import DELAY, TIME_MS_MAX, read_delivery
-from plait.wire.errors import BadRequest, BatchInvalid, Overloaded, PlaitError
+from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, Overloaded, PlaitError
 from plait.wire.partitioning import partition_for_key
 from plait.wire.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
 from plait.wire.varint import read_varint, varint
@@ -172,7 +172,7 @@ def _with_delay(packed: bytes) -> bytes:
 
 
 def _total(copies: list[Promise[int]]) -> Promise[int]:
-    """Wait for all copies, then resolve to the number stored or reject with the first error."""
+    """Resolve to the number of stored copies, or reject. A retry after a partial failure is unsafe."""
     promise: Promise[int] = Promise()
     left = len(copies)
 
@@ -180,9 +180,14 @@ def _total(copies: list[Promise[int]]) -> Promise[int]:
         nonlocal left
         left -= 1
         if not left:
-            try:
-                promise.resolve(sum(copy.result() for copy in copies))
-            except Exception as error:
+            stored = sum(copy.value or 0 for copy in copies)
+            error = next((copy.error for copy in copies if copy.error is not None), None)
+            if error is None:
+                promise.resolve(stored)
+            elif stored or any(isinstance(copy.error, OutcomeUnknown) for copy in copies):
+                message = f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
+                promise.reject(OutcomeUnknown(message, copies=stored))
+            else:
                 promise.reject(error)
 
     for copy in copies:

@@ -13,6 +13,7 @@ docstring. `Producer.send`, `ack_soon` and iterators pass items between the thre
 from plait.blocking.client import Client, connect
 from plait.blocking.consumer import Consumer, Leased
 from plait.blocking.destinations import Queue, SharedSubscription, Topic
+from plait.blocking.exchange import Exchange
 from plait.blocking.producer import Producer
 from plait.blocking.reader import GroupSubscription, Reader, Subscription
 from plait.blocking.receive import ReceivedMessage
@@ -21,6 +22,7 @@ from plait.blocking.transaction import Transaction
 __all__ = [
     "Client",
     "Consumer",
+    "Exchange",
     "GroupSubscription",
     "Leased",
     "Producer",

@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Any
 
 from plait.blocking.destinations import Queue, Topic
+from plait.blocking.exchange import Exchange
 from plait.blocking.session import Session
 from plait.blocking.transaction import Transaction
 from plait.blocking.wrapper import Wrapped, call, copy_doc, make
@@ -18,6 +19,8 @@ class Client(Wrapped[source.Client]):
     __doc__ = source.Client.__doc__
 
     describe = call(source.Client.describe)
+    exchange = make(source.Client.exchange, Exchange)
+    exchanges = call(source.Client.exchanges)
     transaction = make(source.Client.transaction, Transaction)
     transactions = call(source.Client.transactions)
     describe_transaction = call(source.Client.describe_transaction)

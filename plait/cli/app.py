@@ -33,6 +33,7 @@ def build() -> App:
     app.command(_serve, name="serve")
     app.command("plait.cli.commands.topic:app", name="topic", help="Manage topics.")
     app.command("plait.cli.commands.queue:app", name="queue", help="Manage queues and their messages.")
+    app.command("plait.cli.commands.exchange:app", name="exchange", help="Manage exchanges and publish to them.")
     app.command("plait.cli.commands.cluster:app", name="cluster", help="Show cluster status and settings.")
     app.command("plait.cli.commands.node:app", name="node", help="Drain, reactivate and remove nodes.")
     app.command(
@@ -65,6 +66,7 @@ def build() -> App:
         "Imports TARGET from the current directory. SIGTERM or Ctrl-C lets running handlers finish; a second "
         "signal exits at once.",
     )
+    app.command("plait.cli.commands.importer:app", name="import", help="Import another broker's definitions.")
     app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
     return app
 

@@ -25,6 +25,7 @@ from plait.client.destination import Receipt as Receipt
 from plait.client.durations import Duration, seconds
 from plait.client.environment import ClientEnvironment
 from plait.client.event_loop import on_asyncio
+from plait.client.exchange import Exchange, ExchangeType
 from plait.client.exits import is_orderly
 from plait.client.future import Future
 from plait.client.leaders import LeaderPool
@@ -41,6 +42,7 @@ from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
 from plait.client.users import create_user, set_password
 from plait.wire.errors import NotFound, SettingInvalid, WrongKind
+from plait.wire.exchanges import DeclareExchange, DescribeExchange, ListExchanges
 from plait.wire.messages import (
     Change,
     ChangeClusterSettings,
@@ -117,6 +119,35 @@ class Client:
         Settings include `partitions` and `retention_ms`. Raises the same errors as `queue`.
         """
         return Topic(self, await self._get_or_create("topic", name, create, settings))
+
+    async def exchange(
+        self,
+        name: str,
+        type: ExchangeType | None = None,
+        *,
+        durable: bool = True,
+        auto_delete: bool = False,
+        internal: bool = False,
+        arguments: Mapping[str, Any] | None = None,
+    ) -> Exchange:
+        """Declare an exchange of `type` unless an equal one exists. Without `type`, return an existing exchange.
+
+        An `auto_delete` exchange is deleted with its last binding. An `internal` one takes messages only from
+        other exchanges. `arguments` may have "alternate-exchange" and "x-delayed-type". `durable` only has to
+        agree with what AMQP clients declare. Raises NotFound, AlreadyExists, NameInvalid or BadRequest.
+        """
+        if type is not None:
+            declare = DeclareExchange(0, name, type, durable, auto_delete, internal, dict(arguments or {}))
+            await self._connection.request(lambda: declare, Empty)
+            return Exchange(self._connection, name, type)
+        if not durable or auto_delete or internal or arguments:
+            raise SettingInvalid('Declaring an exchange with options needs its type, such as "direct".')
+        found = await self._connection.request(lambda: DescribeExchange(0, name), Described)
+        return Exchange(self._connection, name, found.description["type"])
+
+    async def exchanges(self) -> Sequence[dict[str, Any]]:
+        """List the exchanges, each with `name`, `type`, `durable`, `auto_delete`, `internal` and `arguments`."""
+        return (await self._connection.request(lambda: ListExchanges(0), Listed)).items
 
     async def describe(self, name: str) -> Description:
         """Return the settings and current state of a topic or queue. Raises NotFound."""

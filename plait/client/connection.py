@@ -235,7 +235,7 @@ class Connection:
             self._transport.write_soon()
 
     async def request(
-        self, build_request: Callable[[], Request], result: type[R], *, idempotent: bool = True
+        self, build_request: Callable[[], Request], result: type[R], *, idempotent: bool = True, payload: Sequence[Buffer] = ()
     ) -> R:
         """Send a request and return its result, retrying transient errors until the deadline.
 
@@ -244,7 +244,7 @@ class Connection:
         """
         ambiguous: list[PlaitError] = []
         try:
-            return await self._request(build_request, result, idempotent, ambiguous)
+            return await self._request(build_request, result, idempotent, ambiguous, payload)
         except PlaitError as error:
             if ambiguous and not error.unknown and (error.retriable or isinstance(error, Closed)):
                 raise OutcomeUnknown(
@@ -254,7 +254,7 @@ class Connection:
             raise
 
     async def _request(
-        self, build_request: Callable[[], Request], result: type[R], idempotent: bool, ambiguous: list[PlaitError]
+        self, build_request: Callable[[], Request], result: type[R], idempotent: bool, ambiguous: list[PlaitError], payload: Sequence[Buffer]
     ) -> R:
         """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
         deadline_s = self.deadline_at_s
@@ -263,7 +263,7 @@ class Connection:
             await self.wait_until_up(deadline_s - anyio.current_time())
             future: Future[Ok] = Future()
             request = build_request()
-            self.post(request, partial(_complete, future))
+            self.post(request, partial(_complete, future), payload)
             try:
                 with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
                     return read_result(result, await future.wait())  # type: ignore[type-var]  # R is a result class

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from plait.wire import browse, permissions, queue_admin, receive, requests, subscribing, transactions, users
+from plait.wire import browse, exchanges, permissions, queue_admin, receive, requests, subscribing, transactions, users
 from plait.wire.errors import BadRequest
 from plait.wire.fields import U32_MAX, Layout
 from plait.wire.requests import Request
 
 REQUESTS: dict[int, Layout[Any]] = {
     each.kind.KIND: each
-    for module in (requests, subscribing, browse, transactions, queue_admin, receive, users, permissions)
+    for module in (requests, subscribing, browse, transactions, queue_admin, receive, users, permissions, exchanges)
     for each in module.LAYOUTS
 }
 """The schema of each request, by request number."""
@@ -24,6 +24,7 @@ READ_ONLY: frozenset[type[Request]] = frozenset(
         *(requests.Heartbeat, requests.Groups, requests.DescribeGroup),
         *(subscribing.FetchMatching, subscribing.Position, browse.Peek, browse.Pending, browse.Trace),
         *(transactions.Transactions, transactions.DescribeTransaction, users.ListUsers),
+        *(exchanges.DescribeExchange, exchanges.ListExchanges, exchanges.ListBindings),
     )
 )
 """Requests without side effects, for which a lost response does not leave the outcome unknown."""

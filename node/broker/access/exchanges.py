@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from cluster.exchanges.table import DEFAULT_EXCHANGE
+from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.control import RIGHTS, Right
 from node.broker.access.guard import Guard
 from node.broker.access.namespace import ESCAPE
@@ -38,10 +38,10 @@ class SessionExchanges:
 
     def declare(self, exchange: ExchangeInfo) -> Promise[None]:
         self._require("configure", exchange.name)
-        alternate = exchange.arguments.get("alternate-exchange")
-        if alternate and isinstance(alternate, str):
-            self._require("read", exchange.name)
-            self._require("write", alternate)
+        for alternate in map(exchange.arguments.get, ALTERNATE_ARGUMENTS):
+            if alternate and isinstance(alternate, str):
+                self._require("read", exchange.name)
+                self._require("write", alternate)
         return self._broker.exchanges.declare(self._namespace, exchange)
 
     def delete(self, name: str, if_unused: bool = False) -> Promise[None]:
@@ -92,7 +92,7 @@ class SessionExchanges:
         `headers` are pairs, or faster, the result of `packed_headers`. `more_keys` are more routing keys (CC and
         BCC). Messages of one `client` keep their order, and are stored even if it disconnects. Never raises:
         rejects with NotFound for a missing exchange, PermissionDenied (also for an internal exchange),
-        RecordTooLarge, BadRequest or BatchInvalid if nothing was stored, or else with the first error of a copy.
+        RecordTooLarge, BadRequest or BatchInvalid if nothing was stored, OutcomeUnknown if only some copies were.
         """
         publisher = self._broker.exchange_publisher
         try:

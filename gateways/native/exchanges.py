@@ -1,0 +1,66 @@
+"""Handlers for exchanges and bindings."""
+
+from __future__ import annotations
+
+from gateways.native.session import Handler, Session
+from node.broker import BindingInfo, ExchangeInfo
+from plait.wire import exchanges, messages
+from replication.runtime.actor import Promise
+
+
+def declare(session: Session, request: exchanges.DeclareExchange, _: memoryview) -> None:
+    flags = request.durable, request.auto_delete, request.internal
+    exchange = ExchangeInfo(request.name, request.type, *flags, request.arguments)
+    session.reply_empty(request.correlation, session.broker.exchanges.declare(exchange))
+
+
+def delete(session: Session, request: exchanges.DeleteExchange, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.exchanges.delete(request.name, request.if_unused))
+
+
+def describe(session: Session, request: exchanges.DescribeExchange, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.exchanges.describe(request.name))
+
+
+def list_exchanges(session: Session, request: exchanges.ListExchanges, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.exchanges.names())
+
+
+def change_binding(session: Session, request: exchanges.Bind, _: memoryview) -> None:
+    broker = session.broker.exchanges
+    apply = broker.unbind if isinstance(request, exchanges.Unbind) else broker.bind
+    binding = BindingInfo(request.source, request.destination, request.to, request.routing_key, request.arguments)
+    session.reply_empty(request.correlation, apply(binding))
+
+
+def list_bindings(session: Session, request: exchanges.ListBindings, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.exchanges.bindings(request.source))
+
+
+def publish(session: Session, request: exchanges.PublishToExchange, payload: memoryview) -> None:
+    headers, value = bytes(payload[: request.headers_bytes]), bytes(payload[request.headers_bytes :])
+    promise = session.broker.exchanges.publish(
+        request.exchange, request.routing_key, value, headers, session.client, key=request.key
+    )
+    size_bytes, correlation = len(payload), request.correlation
+    session.counters.publishes += 1
+    session.counters.publish_bytes += size_bytes
+    session.publishing.in_flight_bytes += size_bytes
+
+    def release(_: Promise[int]) -> None:
+        session.publishing.in_flight_bytes -= size_bytes
+
+    promise.then(release)
+    session.reply_with(correlation, promise, lambda copies: messages.ok(correlation, {"copies": copies}))
+
+
+HANDLERS: dict[int, Handler] = {
+    exchanges.DeclareExchange.KIND: declare,
+    exchanges.DeleteExchange.KIND: delete,
+    exchanges.DescribeExchange.KIND: describe,
+    exchanges.ListExchanges.KIND: list_exchanges,
+    exchanges.Bind.KIND: change_binding,
+    exchanges.Unbind.KIND: change_binding,
+    exchanges.ListBindings.KIND: list_bindings,
+    exchanges.PublishToExchange.KIND: publish,
+}

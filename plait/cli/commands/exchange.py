@@ -1,0 +1,265 @@
+"""`plait exchange`: declare, bind and publish to exchanges."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from cyclopts import App, Parameter
+
+from plait import BadRequest, Client, Exchange, NotFound
+from plait.cli.common.delivery_options import DeliveryFlags
+from plait.cli.common.options import Flag, Options, Pairs, parse_header
+from plait.cli.common.output import print_json, print_line, print_table
+from plait.cli.common.session import usage_error, with_client
+from plait.client.exchange import ExchangeType
+
+app = App(name="exchange", help="Manage exchanges and their bindings, and publish to them.")
+
+
+@Parameter(name="*")
+@dataclass(frozen=True)
+class BindingFlags:
+    """The flags that identify a binding.
+
+    Parameters
+    ----------
+    routing_key
+        Routing key to match. In a topic exchange, * matches one word and # any number of words.
+    argument
+        Header to match in a headers exchange, or x-match=any. Repeatable.
+    to_exchange
+        DESTINATION is an exchange, not a queue or topic.
+    """
+
+    routing_key: str = ""
+    argument: Pairs = None
+    to_exchange: Flag = False
+
+
+@app.command(alias="create")
+def declare(
+    name: str,
+    /,
+    *,
+    type_: Annotated[ExchangeType, Parameter(name="--type")] = "direct",
+    auto_delete: Flag = False,
+    internal: Flag = False,
+    argument: Pairs = None,
+    options: Options = Options(),  # noqa: B008 - frozen
+) -> int:
+    """Create an exchange, unless an equal one exists.
+
+    Parameters
+    ----------
+    name
+        Exchange name.
+    type_
+        How the exchange matches messages with bindings.
+    auto_delete
+        Delete the exchange when its last binding is removed.
+    internal
+        Accept messages only from other exchanges.
+    argument
+        alternate-exchange=NAME or x-delayed-type=TYPE. Repeatable.
+    """
+
+    async def work(client: Client) -> None:
+        arguments = _arguments(argument)
+        await client.exchange(name, type_, auto_delete=auto_delete, internal=internal, arguments=arguments)
+        _report(options, {"declared": name}, f"declared {type_} exchange {name}")
+
+    return with_client(options, work)
+
+
+@app.command(name="list")
+def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """List the exchanges."""
+
+    async def work(client: Client) -> None:
+        found = list(await client.exchanges())
+        if options.json:
+            print_json(found)
+        else:
+            rows = [_row(each) | {"name": each["name"] or "(default)"} for each in found]
+            print_table(rows, ("name", "type", "auto_delete", "internal", "arguments"))
+
+    return with_client(options, work)
+
+
+@app.command
+def bindings(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """List the bindings of an exchange.
+
+    Parameters
+    ----------
+    name
+        Exchange name.
+    """
+
+    async def work(client: Client) -> None:
+        found = list(await (await client.exchange(name)).bindings())
+        if options.json:
+            print_json(found)
+        elif found:
+            print_table([_row(each) for each in found], ("destination", "to", "routing_key", "arguments"))
+        else:
+            print_line(f"exchange {name} has no bindings")
+
+    return with_client(options, work)
+
+
+@app.command
+def bind(
+    name: str,
+    destination: str,
+    /,
+    *,
+    binding: BindingFlags = BindingFlags(),  # noqa: B008 - frozen
+    options: Options = Options(),  # noqa: B008 - frozen
+) -> int:
+    """Route an exchange's matching messages to a queue, topic or exchange.
+
+    Parameters
+    ----------
+    name
+        Exchange name.
+    destination
+        Queue, topic or exchange that receives the messages.
+    """
+
+    async def work(client: Client) -> None:
+        source, target = await _ends(client, name, destination, binding)
+        await source.bind(target, binding.routing_key, arguments=_arguments(binding.argument))
+        _report(options, {"bound": destination, "exchange": name}, f"bound {destination} to exchange {name}")
+
+    return with_client(options, work)
+
+
+@app.command
+def unbind(
+    name: str,
+    destination: str,
+    /,
+    *,
+    binding: BindingFlags = BindingFlags(),  # noqa: B008 - frozen
+    options: Options = Options(),  # noqa: B008 - frozen
+) -> int:
+    """Remove the binding with exactly this routing key and these arguments, if it exists.
+
+    Parameters
+    ----------
+    name
+        Exchange name.
+    destination
+        Queue, topic or exchange that is bound.
+    """
+
+    async def work(client: Client) -> None:
+        removed = 0
+        with suppress(NotFound):
+            source, target = await _ends(client, name, destination, binding)
+            before = len(await source.bindings())
+            await source.unbind(target, binding.routing_key, arguments=_arguments(binding.argument))
+            removed = before  # an auto-delete exchange ends with its last binding
+            removed -= len(await source.bindings())
+        text = f"unbound {destination} from exchange {name}" if removed > 0 else "there is no such binding"
+        _report(options, {"unbound": destination, "exchange": name, "existed": removed > 0}, text)
+
+    return with_client(options, work)
+
+
+@app.command
+def delete(name: str, /, *, if_unused: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Delete an exchange and its bindings, if it exists.
+
+    Parameters
+    ----------
+    name
+        Exchange name.
+    if_unused
+        Fail if the exchange has bindings.
+    """
+
+    async def work(client: Client) -> None:
+        try:
+            exchange = await client.exchange(name)
+        except NotFound:
+            _report(options, {"deleted": name, "existed": False}, f"there is no exchange {name}")
+        else:
+            await exchange.delete(if_unused=if_unused)
+            _report(options, {"deleted": name, "existed": True}, f"deleted exchange {name}")
+
+    return with_client(options, work)
+
+
+@app.command
+def publish(
+    name: str,
+    message: str,
+    /,
+    *,
+    routing_key: str = "",
+    key: str | None = None,
+    header: Pairs = None,
+    delivery: DeliveryFlags = DeliveryFlags(),  # noqa: B008 - frozen
+    options: Options = Options(),  # noqa: B008 - frozen
+) -> int:
+    """Publish a message to an exchange. Fails if no binding matches.
+
+    Parameters
+    ----------
+    name
+        Exchange name.
+    message
+        Text to publish.
+    routing_key
+        Routing key that bindings match.
+    key
+        Message key, which selects the partition in each destination.
+    header
+        Message header, as NAME=VALUE. Repeatable.
+    """
+    try:
+        headers = [*map(parse_header, header or ()), *delivery.headers()]
+    except (ValueError, BadRequest) as error:
+        return usage_error(str(error))
+
+    async def work(client: Client) -> None:
+        exchange = await client.exchange(name)
+        key_bytes = None if key is None else os.fsencode(key)
+        copies = await exchange.publish(os.fsencode(message), routing_key, key=key_bytes, headers=headers)
+        if not copies:
+            raise NotFound(
+                f"no binding of exchange {name!r} matches the message with routing key {routing_key!r}; it was "
+                "not stored: see `plait exchange bindings`"
+            )
+        _report(options, {"copies": copies}, f"published to {copies} {'destination' + 's' * (copies != 1)}")
+
+    return with_client(options, work)
+
+
+async def _ends(client: Client, name: str, destination: str, flags: BindingFlags) -> tuple[Exchange, Exchange | str]:
+    return await client.exchange(name), await client.exchange(destination) if flags.to_exchange else destination
+
+
+def _arguments(pairs: list[str] | None) -> dict[str, str]:
+    for pair in pairs or ():
+        if "=" not in pair:
+            raise BadRequest(f"expected --argument as NAME=VALUE, got {pair!r}")
+    return dict(pair.split("=", 1) for pair in pairs or ())
+
+
+def _row(item: dict[str, Any]) -> dict[str, Any]:
+    arguments = item["arguments"]
+    return item | {"arguments": json.dumps(arguments, ensure_ascii=False, default=str) if arguments else None}
+
+
+def _report(options: Options, result: dict[str, Any], text: str) -> None:
+    if options.json:
+        print_json(result)
+    else:
+        print_line(text)
