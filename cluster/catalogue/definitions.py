@@ -52,17 +52,18 @@ class Definitions:
                 return self.users.put(command)
             case DeleteUser():
                 return self.users.delete(command)
-        self.hosts.find(command.host)
-        match command:
             case DeclareExchange():
                 return self.exchanges.declare(command)
             case DeleteExchange():
                 return self.exchanges.delete(command)
             case Bind():
+                self.exchanges.find(command.host, command.source)
                 self._check_destination(command)
                 return self.exchanges.bind(command)
             case Unbind():
                 return self.exchanges.unbind(command)
+        self.hosts.find(command.host)
+        match command:
             case SetPermissions():
                 return self.users.set_permissions(command)
             case ClearPermissions():
@@ -86,12 +87,12 @@ class Definitions:
     def _check_destination(self, command: Bind) -> None:
         if command.to != "queue":
             return
-        host = self.hosts.find(command.host)
+        namespace = self.hosts.namespace_of(command.host)
         topic = self._topics.get(command.destination)
-        if topic is None or topic.internal or unqualified(host.namespace, topic.name) is None:
+        if topic is None or topic.internal or unqualified(namespace, topic.name) is None:
             raise NotFound(
-                f"there is no queue or topic {command.destination!r:.300} in virtual host {host.name!r}; nothing "
-                "was bound: create it first"
+                f"there is no queue or topic {command.destination!r:.300} in virtual host {command.host!r}; "
+                "nothing was bound: create it first"
             )
 
     def to_snapshot(self) -> list[list[Any]]:

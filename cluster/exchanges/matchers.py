@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Protocol
 
+import msgspec
+
 from cluster.exchanges.binding import Binding
 
 HeaderValues = Mapping[str, bytes | None]
@@ -112,7 +114,7 @@ def _activate(active: dict[_TrieNode, None], node: _TrieNode | None) -> None:
 
 
 class HeadersMatcher:
-    """Compares values as text, because record headers have no types. A null argument matches any value."""
+    """Compares values as text or JSON, because record headers have no types. Null matches any value."""
 
     def __init__(self) -> None:
         self._rules: dict[bytes, tuple[Binding, bool, list[tuple[str, bytes | None]]]] = {}
@@ -139,7 +141,7 @@ class HeadersMatcher:
 def _header_value(argument: Any) -> bytes | None:
     if argument is None or isinstance(argument, bytes):
         return argument
-    return (str(argument).lower() if isinstance(argument, bool) else str(argument)).encode()
+    return argument.encode() if isinstance(argument, str) else msgspec.json.encode(argument)
 
 
 MATCHERS: dict[str, type[Matcher]] = {

@@ -96,7 +96,8 @@ class Exchanges:
         found = self.get(host, name)
         if found is None:
             raise NotFound(
-                f"there is no exchange {name!r:.300} in virtual host {host!r}; nothing was done: declare it first"
+                f"there is no exchange {name!r:.300} in virtual host {host!r}; nothing was done: declare it first",
+                exchange=name,
             )
         return found
 
@@ -150,7 +151,8 @@ class Exchanges:
         if source.matching == "headers" and command.arguments.get(MATCH, "all") not in MATCHES:
             raise BadRequest(
                 f"argument {MATCH} is {command.arguments[MATCH]!r:.60}: use one of {', '.join(MATCHES)}; "
-                "nothing was bound"
+                "nothing was bound",
+                argument=MATCH,
             )
         return self.bindings.add(_binding(command))
 
@@ -254,15 +256,16 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
 
 def _check_same(found: Exchange, requested: Exchange) -> None:
     fields = ("type", "durable", "auto_delete", "internal", "declared_alternate", "matching")
-    pairs = [(name, getattr(found, name), getattr(requested, name)) for name in fields]
-    differing = [
-        f"{name} is {current!r}, not {declared!r}" for name, current, declared in pairs if current != declared
-    ]
-    if differing:
-        raise AlreadyExists(
-            f"exchange {found.name!r} in virtual host {found.host!r} exists with other settings: "
-            f"{', '.join(differing)}; nothing was changed"
-        )
+    for name in fields:
+        current, received = getattr(found, name), getattr(requested, name)
+        if current != received:
+            raise AlreadyExists(
+                f"exchange {found.name!r} in virtual host {found.host!r} exists with other settings: "
+                f"{name.removeprefix('declared_')} is {current!r}, not {received!r}; nothing was changed",
+                field=name,
+                current=current,
+                received=received,
+            )
 
 
 def _binding(command: Bind | Unbind) -> Binding:

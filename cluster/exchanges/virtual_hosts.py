@@ -46,6 +46,15 @@ class VirtualHosts:
     def of_namespace(self, namespace: str) -> VirtualHost | None:
         return self._by_namespace.get(namespace)
 
+    def name_of(self, namespace: str) -> str:
+        """Return the virtual host of a namespace's exchanges. An unregistered namespace has exchanges too."""
+        host = self._by_namespace.get(namespace)
+        return namespace if host is None else host.name
+
+    def namespace_of(self, name: str) -> str:
+        host = self._hosts.get(name)
+        return name if host is None else host.namespace
+
     def find(self, name: str) -> VirtualHost:
         host = self._hosts.get(name)
         if host is None:

@@ -1,7 +1,148 @@
-"""exchange.declare, delete, bind and unbind, and queue.bind and unbind."""
+"""exchange.declare, delete, bind and unbind, and queue.bind and unbind. Error texts are RabbitMQ's."""
 
 from __future__ import annotations
 
-from gateways.amqp.channel import Handlers
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-HANDLERS: Handlers = {}
+from cluster.exchanges.matchers import MATCH, MATCHES
+from cluster.exchanges.table import ALTERNATE_EXCHANGE, DELAYED_MATCHING, RESERVED_PREFIX, TYPES
+from gateways.amqp import methods
+from gateways.amqp.channel import Channel, Handlers
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.message import plain_value
+from gateways.amqp.queues import locked
+from node.broker import BindingInfo, ExchangeInfo
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NameInvalid, NotFound
+
+_ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MATCHING}
+"""RabbitMQ's names for the exchange fields that can differ."""
+
+
+async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
+    name = _name(method.exchange)
+    if method.passive:
+        try:
+            await channel.broker.exchanges.describe(name).wait()
+        except NotFound:
+            raise channel.not_found("exchange", name) from None
+    else:
+        await _create(channel, name, method)
+    if not method.no_wait:
+        channel.send(methods.ExchangeDeclareOk())
+
+
+async def _create(channel: Channel, name: str, method: methods.ExchangeDeclare) -> None:
+    if method.type not in TYPES:
+        raise AmqpError(Code.PRECONDITION_FAILED, f"unknown exchange type '{method.type}'")
+    flags = method.durable, method.auto_delete, method.internal
+    try:
+        await channel.broker.exchanges.declare(
+            ExchangeInfo(name, method.type, *flags, plain_value(method.arguments))
+        ).wait()
+    except AlreadyExists as error:
+        field, received, current = (error.details[each] for each in ("field", "received", "current"))
+        raise AmqpError(
+            Code.PRECONDITION_FAILED,
+            f"inequivalent arg '{_ARGUMENT_OF.get(field, field)}' for {channel.describe('exchange', name)}: "
+            f"received {_quoted(received)} but current is {_quoted(current)}",
+        ) from None
+    except NameInvalid:
+        if name.startswith(RESERVED_PREFIX):
+            raise AmqpError(
+                Code.ACCESS_REFUSED, f"exchange name '{name}' contains reserved prefix 'amq.*'"
+            ) from None
+        raise
+
+
+async def _delete(channel: Channel, method: methods.ExchangeDelete) -> None:
+    name = _name(method.exchange)
+    label = channel.describe("exchange", name)
+    if name.startswith(RESERVED_PREFIX):
+        raise AmqpError(Code.ACCESS_REFUSED, f"deletion of system {label} not allowed")
+    try:
+        await channel.broker.exchanges.delete(name, method.if_unused).wait()
+    except InUse:
+        raise AmqpError(Code.PRECONDITION_FAILED, f"{label} in use") from None
+    if not method.no_wait:
+        channel.send(methods.ExchangeDeleteOk())
+
+
+async def _bind_exchange(channel: Channel, method: methods.ExchangeBind) -> None:
+    await _bind(channel, _exchange_binding(method))
+    if not method.no_wait:
+        channel.send(methods.ExchangeBindOk())
+
+
+async def _unbind_exchange(channel: Channel, method: methods.ExchangeUnbind) -> None:
+    await channel.broker.exchanges.unbind(_exchange_binding(method)).wait()
+    if not method.no_wait:
+        channel.send(methods.ExchangeUnbindOk())
+
+
+async def _bind_queue(channel: Channel, method: methods.QueueBind) -> None:
+    await _bind(channel, _queue_binding(channel, method))
+    if not method.no_wait:
+        channel.send(methods.QueueBindOk())
+
+
+async def _unbind_queue(channel: Channel, method: methods.QueueUnbind) -> None:
+    binding = _queue_binding(channel, method)
+    with _binding_errors(channel, binding):
+        await channel.broker.exchanges.unbind(binding, channel.session.client).wait()
+    channel.send(methods.QueueUnbindOk())
+
+
+async def _bind(channel: Channel, binding: BindingInfo) -> None:
+    with _binding_errors(channel, binding):
+        await channel.broker.exchanges.bind(binding, channel.session.client).wait()
+
+
+@contextmanager
+def _binding_errors(channel: Channel, binding: BindingInfo) -> Iterator[None]:
+    try:
+        yield
+    except InUse:
+        raise locked(channel, binding.destination) from None
+    except NotFound as error:
+        if "exchange" in error.details:
+            raise channel.not_found("exchange", error.details["exchange"]) from None
+        raise channel.not_found("queue", binding.destination) from None
+    except BadRequest as error:
+        if error.details.get("argument") != MATCH:
+            raise
+        reason = f"Invalid x-match field value {binding.arguments[MATCH]!r:.60}; expected {', '.join(MATCHES)}"
+        raise AmqpError(Code.PRECONDITION_FAILED, reason) from None
+
+
+def _exchange_binding(method: methods.ExchangeBind | methods.ExchangeUnbind) -> BindingInfo:
+    source, destination = _name(method.source), _name(method.destination)
+    return BindingInfo(source, destination, "exchange", method.routing_key, plain_value(method.arguments))
+
+
+def _queue_binding(channel: Channel, method: methods.QueueBind | methods.QueueUnbind) -> BindingInfo:
+    """Without a queue name and a routing key, both are the name of the last queue declared."""
+    queue = channel.queue_name(method.queue)
+    routing_key = method.routing_key if method.queue or method.routing_key else queue
+    return BindingInfo(_name(method.exchange), queue, "queue", routing_key, plain_value(method.arguments))
+
+
+def _name(exchange: str) -> str:
+    name = exchange.replace("\r", "").replace("\n", "")
+    if not name:
+        raise AmqpError(Code.ACCESS_REFUSED, "operation not permitted on the default exchange")
+    return name
+
+
+def _quoted(value: str | bool) -> str:
+    return f"'{str(value).lower() if isinstance(value, bool) else value}'" if value != "" else "none"
+
+
+HANDLERS: Handlers = {
+    methods.ExchangeDeclare: _declare,
+    methods.ExchangeDelete: _delete,
+    methods.ExchangeBind: _bind_exchange,
+    methods.ExchangeUnbind: _unbind_exchange,
+    methods.QueueBind: _bind_queue,
+    methods.QueueUnbind: _unbind_queue,
+}

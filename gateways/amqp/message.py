@@ -84,14 +84,14 @@ def header_bytes(value: Any) -> bytes | None:
     """Convert a field value for a record header: text as UTF-8, and numbers, arrays and tables as JSON."""
     if isinstance(value, str):
         return value.encode()
-    return value if value is None or isinstance(value, bytes) else msgspec.json.encode(_plain(value))
+    return value if value is None or isinstance(value, bytes) else msgspec.json.encode(plain_value(value))
 
 
-def _plain(value: Any) -> Any:
+def plain_value(value: Any) -> Any:
     if isinstance(value, dict):
-        return {name: _plain(item) for name, item in value.items()}
+        return {name: plain_value(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_plain(item) for item in value]
+        return [plain_value(item) for item in value]
     if isinstance(value, Timestamp):
         return value.seconds
     return float(value) if isinstance(value, Decimal) else value

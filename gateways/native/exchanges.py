@@ -30,7 +30,7 @@ def change_binding(session: Session, request: exchanges.Bind, _: memoryview) -> 
     broker = session.broker.exchanges
     apply = broker.unbind if isinstance(request, exchanges.Unbind) else broker.bind
     binding = BindingInfo(request.source, request.destination, request.to, request.routing_key, request.arguments)
-    session.reply_empty(request.correlation, apply(binding))
+    session.reply_empty(request.correlation, apply(binding, session.client))
 
 
 def list_bindings(session: Session, request: exchanges.ListBindings, _: memoryview) -> None:

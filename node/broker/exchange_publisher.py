@@ -185,7 +185,9 @@ def _total(copies: list[Promise[int]]) -> Promise[int]:
             if error is None:
                 promise.resolve(stored)
             elif stored or any(isinstance(copy.error, OutcomeUnknown) for copy in copies):
-                message = f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
+                message = (
+                    f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
+                )
                 promise.reject(OutcomeUnknown(message, copies=stored))
             else:
                 promise.reject(error)

@@ -23,8 +23,7 @@ class Destinations(NamedTuple):
 
 
 def find_exchange(catalogue: Catalogue, namespace: str, name: str) -> Exchange | None:
-    host = catalogue.definitions.hosts.of_namespace(namespace)
-    return None if host is None else catalogue.definitions.exchanges.get(host.name, name)
+    return catalogue.definitions.exchanges.get(catalogue.definitions.hosts.name_of(namespace), name)
 
 
 def find_destinations(

@@ -13,10 +13,11 @@ from cluster.exchanges.table import Exchange
 from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
+from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.requests import spawn_request
 from node.broker.visibility import CatalogueVisibility
 from node.metadata.service import Metadata
-from plait.wire.errors import NotFound
+from plait.wire.errors import InUse, NotFound
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
@@ -41,7 +42,8 @@ class BindingInfo(Struct, frozen=True):
 
 
 class ExchangeAdmin:
-    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers) -> None:
+    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers, exclusives: ExclusiveQueues) -> None:
+        self._exclusives = exclusives
         self._metadata = metadata
         self._tasks = tasks
         self._definitions = metadata.catalogue.definitions
@@ -70,20 +72,26 @@ class ExchangeAdmin:
         change = self._remove(namespace, lambda host: DeleteExchange(host, name, if_unused, 0))
         return spawn_request(self._tasks, "delete exchange", change)
 
-    def bind(self, namespace: str, binding: BindingInfo) -> Promise[None]:
-        """Add a binding unless it exists. Fails with NotFound, NameInvalid, BadRequest or LimitReached."""
+    def bind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
+        """Add a binding unless it exists. Fails with NotFound, NameInvalid, BadRequest, LimitReached or InUse."""
         fields = _checked_fields(binding)
 
         def command(host: str) -> Bind | None:
+            self._check_owner(binding, client)
             exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
             return None if exists else Bind(host, *fields, 0)
 
         return spawn_request(self._tasks, "bind", self._change(namespace, command))
 
-    def unbind(self, namespace: str, binding: BindingInfo) -> Promise[None]:
-        """Remove a binding if it exists. Fails with NameInvalid or BadRequest."""
+    def unbind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
+        """Remove a binding if it exists. Fails with NameInvalid, BadRequest or InUse."""
         fields = _checked_fields(binding)
-        return spawn_request(self._tasks, "unbind", self._remove(namespace, lambda host: Unbind(host, *fields, 0)))
+
+        def command(host: str) -> Unbind:
+            self._check_owner(binding, client)
+            return Unbind(host, *fields, 0)
+
+        return spawn_request(self._tasks, "unbind", self._remove(namespace, command))
 
     def describe(self, namespace: str, name: str) -> Promise[ExchangeInfo]:
         async def describe() -> ExchangeInfo:
@@ -112,16 +120,16 @@ class ExchangeAdmin:
 
         return spawn_request(self._tasks, "list bindings", bindings())
 
+    def _check_owner(self, binding: BindingInfo, client: str) -> None:
+        topic = self._metadata.catalogue.topic(binding.destination) if binding.to == "queue" else None
+        owner = getattr(topic and topic.settings, "exclusive", None)
+        if owner is not None and owner != self._exclusives.owner_id(client):
+            raise InUse(f"{binding.destination} is an exclusive queue, which only its own connection can bind")
+
     async def _host(self, namespace: str) -> str:
         """Bring the local catalogue up to date and return the virtual host of a namespace."""
         await self._metadata.read_barrier()
-        host = self._definitions.hosts.of_namespace(namespace)
-        if host is None:
-            raise NotFound(
-                f"namespace {namespace!r} is not registered, so it has no exchanges; nothing was done: run "
-                f"`plait namespace create {namespace}`"
-            )
-        return host.name
+        return self._definitions.hosts.name_of(namespace)
 
     async def _change(
         self, namespace: str, command_for: Callable[[str], DeclareExchange | DeleteExchange | Bind | Unbind | None]

@@ -87,7 +87,7 @@ class Broker:
         self.cluster = ClusterAdmin(metadata, tasks, status)
         self.queues = QueueAdmin(metadata, resolver, rpc, tasks)
         self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)
-        self.exchanges = ExchangeAdmin(metadata, tasks, forwarder.peers)
+        self.exchanges = ExchangeAdmin(metadata, tasks, forwarder.peers, exclusives)
         self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, limits)
         self.reader = Reader(metadata, resolver, rpc)
         self.consumers = ConsumerService(

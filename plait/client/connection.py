@@ -235,7 +235,12 @@ class Connection:
             self._transport.write_soon()
 
     async def request(
-        self, build_request: Callable[[], Request], result: type[R], *, idempotent: bool = True, payload: Sequence[Buffer] = ()
+        self,
+        build_request: Callable[[], Request],
+        result: type[R],
+        *,
+        idempotent: bool = True,
+        payload: Sequence[Buffer] = (),
     ) -> R:
         """Send a request and return its result, retrying transient errors until the deadline.
 
@@ -254,7 +259,12 @@ class Connection:
             raise
 
     async def _request(
-        self, build_request: Callable[[], Request], result: type[R], idempotent: bool, ambiguous: list[PlaitError], payload: Sequence[Buffer]
+        self,
+        build_request: Callable[[], Request],
+        result: type[R],
+        idempotent: bool,
+        ambiguous: list[PlaitError],
+        payload: Sequence[Buffer],
     ) -> R:
         """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
         deadline_s = self.deadline_at_s

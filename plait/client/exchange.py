@@ -58,7 +58,9 @@ class Exchange:
         if len(packed) + len(data) > limit_bytes:  # the broker would close the connection
             raise too_large("message", len(packed) + len(data), limit_bytes)
         request = PublishToExchange(0, self.name, routing_key, key, len(packed))
-        result = await self._connection.request(lambda: request, Described, idempotent=False, payload=(packed, data))
+        result = await self._connection.request(
+            lambda: request, Described, idempotent=False, payload=(packed, data)
+        )
         return int(result.description["copies"])
 
     async def bind(
@@ -85,7 +87,11 @@ class Exchange:
         await self._connection.request(lambda: DeleteExchange(0, self.name, if_unused), Empty)
 
     async def _change(
-        self, kind: builtins.type[Bind], destination: str | Named, routing_key: str, arguments: Mapping[str, Any] | None
+        self,
+        kind: builtins.type[Bind],
+        destination: str | Named,
+        routing_key: str,
+        arguments: Mapping[str, Any] | None,
     ) -> None:
         name = destination if isinstance(destination, str) else destination.name
         to = getattr(destination, "_binds_as", "queue")

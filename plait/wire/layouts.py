@@ -5,14 +5,34 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from plait.wire import browse, exchanges, permissions, queue_admin, receive, requests, subscribing, transactions, users
+from plait.wire import (
+    browse,
+    exchanges,
+    permissions,
+    queue_admin,
+    receive,
+    requests,
+    subscribing,
+    transactions,
+    users,
+)
 from plait.wire.errors import BadRequest
 from plait.wire.fields import U32_MAX, Layout
 from plait.wire.requests import Request
 
 REQUESTS: dict[int, Layout[Any]] = {
     each.kind.KIND: each
-    for module in (requests, subscribing, browse, transactions, queue_admin, receive, users, permissions, exchanges)
+    for module in (
+        requests,
+        subscribing,
+        browse,
+        transactions,
+        queue_admin,
+        receive,
+        users,
+        permissions,
+        exchanges,
+    )
     for each in module.LAYOUTS
 }
 """The schema of each request, by request number."""

@@ -48,13 +48,13 @@ class SessionExchanges:
         self._require("configure", name)
         return self._broker.exchanges.delete(self._namespace, name, if_unused)
 
-    def bind(self, binding: BindingInfo) -> Promise[None]:
+    def bind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
         binding = self._authorized(binding)
-        return self._broker.exchanges.bind(self._namespace, binding)
+        return self._broker.exchanges.bind(self._namespace, binding, client)
 
-    def unbind(self, binding: BindingInfo) -> Promise[None]:
+    def unbind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
         binding = self._authorized(binding)
-        return self._broker.exchanges.unbind(self._namespace, binding)
+        return self._broker.exchanges.unbind(self._namespace, binding, client)
 
     def describe(self, name: str) -> Promise[ExchangeInfo]:
         if not self._may(name, *RIGHTS):

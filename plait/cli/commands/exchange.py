@@ -118,7 +118,7 @@ def bind(
     destination: str,
     /,
     *,
-    binding: BindingFlags = BindingFlags(),  # noqa: B008 - frozen
+    binding: BindingFlags = BindingFlags(),
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Route an exchange's matching messages to a queue, topic or exchange.
@@ -145,7 +145,7 @@ def unbind(
     destination: str,
     /,
     *,
-    binding: BindingFlags = BindingFlags(),  # noqa: B008 - frozen
+    binding: BindingFlags = BindingFlags(),
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Remove the binding with exactly this routing key and these arguments, if it exists.
@@ -242,7 +242,9 @@ def publish(
     return with_client(options, work)
 
 
-async def _ends(client: Client, name: str, destination: str, flags: BindingFlags) -> tuple[Exchange, Exchange | str]:
+async def _ends(
+    client: Client, name: str, destination: str, flags: BindingFlags
+) -> tuple[Exchange, Exchange | str]:
     return await client.exchange(name), await client.exchange(destination) if flags.to_exchange else destination
 
 

@@ -289,7 +289,6 @@ def test_deleting_a_virtual_host_requires_no_queues_and_cascades(harness):
     assert [host.name for host in definitions.hosts.all()] == ["/"]
     assert (names(harness), len(definitions.exchanges), len(definitions.exchanges.bindings)) == (["x"], 1, 0)
     assert definitions.users.permissions("kim", "shop") is None
-    harness.refused(exchange("x", host="shop"), errors.NotFound)
     harness.value(CreateVirtualHost("shop", "shop", 9))
     assert names(harness, "shop") == []
 

@@ -1,0 +1,63 @@
+"""`plait import`: create another broker's topology."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import App, Parameter
+from msgspec.structs import asdict
+
+from plait import Client, connect
+from plait.cli.common.options import Options
+from plait.cli.common.output import print_json, print_table
+from plait.cli.common.session import CLIENT_NAME, usage_error, with_client
+from plait.cli.rabbitmq.definitions import parse_definitions
+from plait.cli.rabbitmq.importer import Importer
+from plait.config import exit_codes
+
+app = App(name="import", help="Import another broker's definitions.")
+
+
+@app.command
+def rabbitmq(
+    file: Annotated[str, Parameter(allow_leading_hyphen=True)],
+    /,
+    *,
+    options: Options = Options(),  # noqa: B008 - frozen
+) -> int:
+    """Create the vhosts, exchanges, queues, bindings, users and permissions of a RabbitMQ export.
+
+    Lists what it could not map, and exits with 1 if one of these objects could not be created. It changes and
+    deletes nothing, so it can be repeated. The export of a single vhost goes to --namespace.
+
+    Parameters
+    ----------
+    file
+        Output of `rabbitmqctl export_definitions`, or - for standard input.
+    """
+    try:
+        definitions = parse_definitions(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+    except (OSError, ValueError) as error:
+        return usage_error(f"cannot import {file}: {error}")
+
+    def open_client(namespace: str) -> connect:
+        return connect(options.server, namespace=namespace, name=CLIENT_NAME)
+
+    importer = Importer(definitions, options.namespace or "/", open_client)
+
+    async def work(client: Client) -> None:
+        await importer.run(client)
+        if options.json:
+            print_json({"imported": importer.imported, "unmapped": importer.unmapped})
+            return
+        counts = (f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in importer.imported.items())
+        print(f"imported {', '.join(counts)}")
+        for failed, title in ((False, "Not mapped:"), (True, "Not created:")):
+            if rows := [asdict(each) for each in importer.unmapped if each.failed == failed]:
+                print()
+                print_table(rows, ("kind", "vhost", "name", "reason"), title)
+
+    code = with_client(options, work)
+    return code or (exit_codes.FAILED if any(each.failed for each in importer.unmapped) else exit_codes.DONE)

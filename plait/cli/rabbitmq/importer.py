@@ -1,0 +1,229 @@
+"""Create what a RabbitMQ export defines. Nothing is changed or deleted, so an import can be repeated."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar, cast
+
+import msgspec
+
+from cluster.exchanges.table import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
+from cluster.model.names import check_namespace
+from gateways.amqp.queue_arguments import ARGUMENTS, parse_declaration
+from plait import Client, Exchange, PlaitError, connect
+from plait.cli.rabbitmq.definitions import Binding, Definitions, InHost, Permission, Policy, Resource, User
+from plait.cli.rabbitmq.policies import MAPPED_KEYS, effective, with_policy
+from plait.client.exchange import ExchangeType
+from plait.wire.errors import AuthenticationFailed, Closed, NameInvalid, NotFound
+
+T = TypeVar("T", bound=InHost)
+KINDS = ("vhost", "exchange", "queue", "binding", "user", "permission")
+_INFORMATIONAL_PARAMETERS = (
+    "cluster_name",
+    "internal_cluster_id",
+    "cluster_tags",
+    "imported_definition_hash_value",
+)
+
+
+class Unmapped(msgspec.Struct):
+    kind: str
+    vhost: str | None
+    name: str
+    reason: str
+    failed: bool
+    """Whether an object of KINDS is missing, and not only a detail or a feature that Plait lacks."""
+
+
+class Importer:
+    """`default_host` receives the objects that name no virtual host."""
+
+    def __init__(self, definitions: Definitions, default_host: str, open_client: Callable[[str], connect]) -> None:
+        self.imported = dict.fromkeys(KINDS, 0)
+        self.unmapped: list[Unmapped] = []
+        self._definitions = definitions
+        self._default_host = default_host
+        self._open_client = open_client
+        self._hosts: dict[str, str] = {}  # the namespace of each virtual host that was imported
+
+    async def run(self, admin: Client) -> None:
+        found = self._definitions
+        objects = [*found.exchanges, *found.queues, *found.bindings, *found.permissions]
+        for host in dict.fromkeys([*(each.name for each in found.vhosts), *map(self._host_of, objects)]):
+            with self._attempt("vhost", None, host):
+                await self._register(admin, host)
+            if host in self._hosts:
+                async with self._open_client(self._hosts[host]) as client:
+                    await self._import_host(client, host)
+        existing = {each["name"] for each in await admin.users()} if found.users else set()
+        for user in found.users:
+            with self._attempt("user", None, user.name):
+                await self._import_user(admin, user, user.name in existing)
+        for permission in found.permissions:
+            with self._attempt("permission", self._host_of(permission), permission.user):
+                await self._grant(admin, permission)
+        self._note_unsupported()
+
+    async def _register(self, admin: Client, host: str) -> None:
+        try:
+            namespace = check_namespace(host.removeprefix("/"))
+        except NameInvalid as error:
+            raise NameInvalid(f"{error.message}; nothing in it was imported: rename it in the file") from None
+        if namespace in self._hosts.values():
+            raise NameInvalid(f"another vhost already maps to the namespace {namespace!r}; rename it in the file")
+        if namespace:
+            await admin.create_namespace(namespace)
+        self._hosts[host] = namespace
+
+    async def _import_host(self, client: Client, host: str) -> None:
+        found = self._definitions
+        policies = self._usable(self._in(host, found.policies), host)
+        operator_policies = self._usable(self._operator_policies(host), host)
+        for exchange in self._in(host, found.exchanges):
+            if exchange.name not in PREDECLARED:
+                with self._attempt("exchange", host, exchange.name):
+                    await _declare_exchange(client, exchange, policies)
+        for queue in self._in(host, found.queues):
+            with self._attempt("queue", host, queue.name):
+                await self._declare_queue(client, host, queue, [policies, operator_policies])
+        for binding in self._in(host, found.bindings):
+            if binding.source:  # the default exchange binds every queue by itself
+                with self._attempt("binding", host, f"{binding.source} -> {binding.destination}"):
+                    await _bind(client, binding)
+
+    async def _declare_queue(self, client: Client, host: str, queue: Resource, layers: list[list[Policy]]) -> None:
+        arguments = {"x-queue-type": queue.type or "classic"} | queue.arguments
+        flags = {"durable": queue.durable, "auto_delete": queue.auto_delete}
+        declared = parse_declaration(queue.name, host, arguments, **flags)
+        for policies in layers:
+            queue_type = declared.arguments["x-queue-type"]
+            arguments = with_policy(arguments, effective(policies, queue.name, queue_type), queue_type)
+        # Clients redeclare a queue without its policy, so the record of its declaration must not include that.
+        settings = parse_declaration(queue.name, host, arguments, **flags).settings()
+        settings["attributes"] = declared.settings()["attributes"]
+        await (client.topic if declared.kind == "topic" else client.queue)(queue.name, **settings)
+        if ignored := [name for name in queue.arguments if name not in ARGUMENTS]:
+            self._note("queue", host, queue.name, f"these arguments have no effect: {', '.join(ignored)}")
+
+    async def _import_user(self, admin: Client, user: User, exists: bool) -> None:
+        tags = re.findall(r"[^,\s]+", user.tags) if isinstance(user.tags, str) else user.tags
+        if not exists:
+            password = user.password or secrets.token_urlsafe(32)
+            await admin.create_user(user.name, password, administrator="administrator" in tags)
+            if not user.password:
+                reason = "RabbitMQ's password hash cannot be converted; set a password with `plait user passwd`"
+                self._note("user", None, user.name, reason)
+        else:
+            self._note("user", None, user.name, "the user exists; its password and role were not changed")
+        if others := [tag for tag in tags if tag != "administrator"]:
+            self._note("user", None, user.name, f"these tags have no equivalent: {', '.join(others)}")
+        if user.limits:
+            self._note("user", None, user.name, "connection and channel limits per user are not supported")
+
+    async def _grant(self, admin: Client, permission: Permission) -> None:
+        host = self._host_of(permission)
+        if host not in self._hosts:
+            raise NotFound("its vhost was not imported")
+        read, write, configure = map(_patterns, (permission.read, permission.write, permission.configure))
+        if read or write or configure:
+            await admin.grant(
+                permission.user, read=read, write=write, configure=configure, namespace=self._hosts[host]
+            )
+
+    def _operator_policies(self, host: str) -> list[Policy]:
+        policies = []
+        for each in self._in(host, self._definitions.parameters):
+            if each.component == "operator_policy":
+                try:
+                    policies.append(msgspec.structs.replace(msgspec.convert(each.value, Policy), name=each.name))
+                except msgspec.ValidationError as error:
+                    self._note("policy", host, each.name, f"it is invalid: {error}")
+        return policies
+
+    def _usable(self, policies: list[Policy], host: str) -> list[Policy]:
+        usable = []
+        for policy in policies:
+            try:
+                re.compile(policy.pattern)
+            except (re.error, RecursionError, OverflowError) as error:
+                self._note("policy", host, policy.name, f"its pattern is not a Python regular expression: {error}")
+                continue
+            usable.append(policy)
+            reason = "it applies only to the imported queues and exchanges, not to those declared later"
+            if ignored := [key for key in policy.definition if key not in MAPPED_KEYS]:
+                unknown = f"these keys have no equivalent: {', '.join(ignored)}"
+                reason = unknown if len(ignored) == len(policy.definition) else f"{reason}; {unknown}"
+            self._note("policy", host, policy.name, reason)
+        return usable
+
+    def _note_unsupported(self) -> None:
+        found = self._definitions
+        for host in found.vhosts:
+            queue_type = host.default_queue_type or (host.metadata or {}).get("default_queue_type")
+            if queue_type in ("quorum", "stream"):
+                reason = f"its default queue type is not kept; clients must declare x-queue-type={queue_type}"
+                self._note("vhost", None, host.name, reason)
+            if host.limits:
+                self._note("vhost", None, host.name, "connection and queue limits per vhost are not supported")
+        for each in found.topic_permissions:
+            reason = f"the routing keys on exchange {each.get('exchange')} are not restricted"
+            self._note("topic permission", each.get("vhost"), str(each.get("user")), reason)
+        for parameter in (*found.parameters, *found.global_parameters):
+            if parameter.component != "operator_policy" and parameter.name not in _INFORMATIONAL_PARAMETERS:
+                reason = f"{parameter.component} parameters are not supported"
+                self._note("parameter", parameter.vhost, parameter.name, reason)
+
+    def _host_of(self, item: InHost) -> str:
+        return item.vhost or self._default_host
+
+    def _in(self, host: str, items: list[T]) -> list[T]:
+        return [each for each in items if self._host_of(each) == host]
+
+    def _note(self, kind: str, host: str | None, name: str, reason: str) -> None:
+        self.unmapped.append(Unmapped(kind, host, name, reason, False))
+
+    @contextmanager
+    def _attempt(self, kind: str, host: str | None, name: str) -> Iterator[None]:
+        """Count an object, or list it if the broker refuses it. Any other failure ends the import."""
+        try:
+            yield
+        except PlaitError as error:
+            if error.retriable or isinstance(error, Closed | AuthenticationFailed):
+                raise
+            self.unmapped.append(Unmapped(kind, host, name, error.message, True))
+        except ValueError as error:  # the SDK cannot encode it
+            self.unmapped.append(Unmapped(kind, host, name, str(error), True))
+        else:
+            self.imported[kind] += 1
+
+
+async def _declare_exchange(client: Client, exchange: Resource, policies: list[Policy]) -> None:
+    arguments: dict[str, Any] = dict(exchange.arguments)
+    if alternate := effective(policies, exchange.name, "exchange").get(ALTERNATE_EXCHANGE):
+        arguments[POLICY_ALTERNATE_EXCHANGE] = alternate
+    await client.exchange(
+        exchange.name,
+        cast(ExchangeType, exchange.type or "direct"),  # the broker checks it
+        durable=exchange.durable,
+        auto_delete=exchange.auto_delete,
+        internal=exchange.internal,
+        arguments=arguments,
+    )
+
+
+async def _bind(client: Client, binding: Binding) -> None:
+    destination: Exchange | str = binding.destination
+    if binding.destination_type == "exchange":
+        destination = await client.exchange(binding.destination)
+    source = await client.exchange(binding.source)
+    await source.bind(destination, binding.routing_key, arguments=binding.arguments)
+
+
+def _patterns(expression: str) -> list[str]:
+    """RabbitMQ searches a name for the expression, whereas Plait's patterns match the whole name."""
+    if expression in ("", "^$"):
+        return []
+    return ["*"] if expression in (".*", "^.*", "^.*$") else [f"re:.*(?:{expression}).*"]
