@@ -66,3 +66,80 @@ def test_unused_queue_expires(broker, channel):
     channel.queue_declare("q", arguments={"x-expires": 50})
     with broker.native() as client:
         wait_until(lambda: not client.list())
+
+
+def publish(channel, queue, *bodies, **properties):
+    for body in bodies:
+        channel.basic_publish("", queue, body, pika.BasicProperties(**properties))
+
+
+def take_all(channel, queue):
+    return list(iter(lambda: channel.basic_get(queue, auto_ack=True)[2], None))
+
+
+def test_counts_purge_and_conditional_delete(connection, channel):
+    channel.queue_declare("q")
+    publish(channel, "q", b"1", b"2", b"3")
+    assert channel.queue_declare("q").method.message_count == 3
+    held = channel.basic_get("q")[0]
+    assert refusal(connection, lambda ch: ch.queue_delete("q", if_empty=True))[1].endswith(" not empty")
+    assert channel.queue_purge("").method.message_count == 2
+    channel.basic_nack(held.delivery_tag)
+    assert channel.queue_delete("q").method.message_count == 1
+    assert channel.queue_delete("q").method.message_count == 0
+    channel.queue_declare("q")
+    tag = channel.basic_consume("q", print)
+    assert channel.queue_declare("q", passive=True).method.consumer_count == 1
+    assert refusal(connection, lambda ch: ch.queue_delete("q", if_unused=True))[1].endswith(" in use")
+    channel.basic_cancel(tag)
+    channel.queue_delete("q", if_unused=True, if_empty=True)
+    assert not exists(connection, "q")
+
+
+def test_auto_delete_queue_is_gone_once_its_last_consumer_has_left(connection, channel):
+    channel.queue_declare("q", auto_delete=True)
+    other = connection.channel()
+    other.basic_consume("q", print)
+    channel.basic_cancel(channel.basic_consume("q", print))
+    assert exists(connection, "q")
+    other.close()
+    channel.queue_declare("q", auto_delete=True, arguments={"x-max-length": 1})
+    channel.basic_cancel(channel.basic_consume("q", print))
+    assert not exists(connection, "q")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ({}, [b"0", b"9", b"3", b"5"]),
+        ({"x-max-priority": 10}, [b"9", b"5", b"3", b"0"]),
+        ({"x-max-priority": 3}, [b"9", b"3", b"5", b"0"]),
+        ({"x-max-length": 2}, [b"3", b"5"]),
+        ({"x-max-length": 2, "x-overflow": "reject-publish"}, [b"0", b"9"]),
+    ],
+)
+def test_priorities_and_length_limits(channel, arguments, expected):
+    channel.queue_declare("q", arguments=arguments)
+    for priority in (0, 9, 3, 5):
+        publish(channel, "q", b"%d" % priority, priority=priority)
+    assert take_all(channel, "q") == expected
+
+
+@pytest.mark.parametrize(("arguments", "expiration"), [({"x-message-ttl": 0}, None), ({}, "0")])
+def test_a_ttl_of_zero_delivers_only_to_a_ready_consumer(connection, channel, arguments, expiration):
+    channel.queue_declare("q", arguments=arguments)
+    publish(channel, "q", b"missed", expiration=expiration)
+    wait_until(lambda: channel.queue_declare("q", passive=True).method.message_count == 0)
+    received = []
+    channel.basic_consume("q", lambda *delivery: received.append(delivery[3]), auto_ack=True)
+    publish(channel, "q", b"seen", expiration=expiration)
+    wait_until(lambda: connection.process_data_events() or received)
+    assert received == [b"seen"]
+
+
+def test_delivery_limit_counts_redeliveries(channel):
+    channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
+    publish(channel, "q", b"poison")
+    for _ in range(2):
+        channel.basic_reject(channel.basic_get("q")[0].delivery_tag)
+    assert take_all(channel, "q") == []
