@@ -7,6 +7,10 @@ from gateways.amqp.channel import Channel, Handlers, all_done
 from gateways.amqp.consume_queue import Gets, QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.queue_arguments import declared_arguments
+from gateways.amqp.queues import find_queue
+from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
+from gateways.amqp.stream_consumer import StreamConsumer
 
 LIVE_PREFETCH_CLIENT = "py-amqp"
 """Celery's client. Celery raises the prefetch limit for each countdown task that it holds, and expects this to
@@ -16,7 +20,17 @@ apply to its running consumers. Other clients expect a per-consumer limit to app
 
 async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consumer:
     """Choose the kind of consumer."""
-    return QueueConsumer(channel, method, channel.queue_name(method.queue))
+    name = channel.queue_name(method.queue)
+    if name == REPLY_QUEUE:
+        return ReplyConsumer(channel, method)
+    found = await find_queue(channel, name)
+    if found is None:
+        raise channel.not_found("queue", name)
+    is_stream = found.kind == "topic"
+    consumer = StreamConsumer(channel, method, name, found) if is_stream else QueueConsumer(channel, method, name)
+    if "x-consumer-timeout" not in method.arguments:
+        consumer.timeout_ms = declared_arguments(found.settings).get("x-consumer-timeout") or consumer.timeout_ms
+    return consumer
 
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:

@@ -15,7 +15,7 @@ from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
 from gateways.amqp.queues import locked
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
-from plait.wire.errors import InUse, NotFound, PlaitError
+from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from plait.wire.records import Record, iterate_run
 from replication.runtime.actor import Promise
 
@@ -208,6 +208,8 @@ def _explain(channel: Channel, queue: str, error: Exception) -> Exception:
     name = channel.describe("queue", queue)
     if isinstance(error, NotFound):
         return channel.not_found("queue", queue)
+    if isinstance(error, WrongKind):
+        return AmqpError(Code.NOT_IMPLEMENTED, f"basic.get not supported by stream queues {name}")
     reason = error.details.get("reason") if isinstance(error, PlaitError) else None
     if reason == "exclusive_queue":
         return locked(channel, queue)

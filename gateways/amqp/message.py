@@ -133,7 +133,7 @@ def _expiration(text: bytes) -> bytes:
     elif int(text) > EXPIRATION_MS_MAX:
         problem = f"{{value_too_large,{int(text)}}}"
     else:
-        return b"%d" % int(text)
+        return b"%d" % max(1, int(text))  # in 1 ms, only a consumer that is ready gets the message
     raise AmqpError(Code.PRECONDITION_FAILED, f"invalid expiration '{text.decode(errors='replace')}': {problem}")
 
 

@@ -10,6 +10,7 @@ from gateways.amqp.confirms import PublishTracker
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
+from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
 from replication.runtime.actor import Promise
 
 
@@ -21,6 +22,8 @@ def _publish(channel: Channel, publish: Publish) -> None:
         reason = f"message size {publish.body_bytes} is larger than configured max size {limit_bytes}"
         raise AmqpError(Code.PRECONDITION_FAILED, reason)
     message = read_incoming(publish.properties)
+    if message.reply_to == REPLY_QUEUE_BYTES:
+        message = read_incoming(with_reply_address(channel, publish.properties))
     if message.user_id is not None:
         _check_user(message.user_id, channel.session.user)
     store = partial(_store, channel, publish, message)
@@ -34,6 +37,8 @@ def _publish(channel: Channel, publish: Publish) -> None:
 
 def _store(channel: Channel, publish: Publish, message: Incoming) -> Promise[int]:
     method, client = publish.method, channel.session.client
+    if not method.exchange and method.routing_key.startswith(ADDRESS_PREFIX):
+        return send_reply(channel, method.routing_key, message.properties, publish.body)
     return channel.broker.exchanges.publish(
         method.exchange, method.routing_key, publish.body, message.headers, client, more_keys=message.more_keys
     )

@@ -16,7 +16,6 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.properties import decode_properties, encode_properties
 from gateways.amqp.session import SessionState
 from gateways.amqp.tables import long, read_long, short
-from node.broker import map_result
 from replication.runtime.actor import Promise
 
 REPLY_QUEUE = "amq.rabbitmq.reply-to"
@@ -88,8 +87,7 @@ def with_reply_address(channel: Channel, properties: bytes) -> bytes:
 
 def send_reply(channel: Channel, routing_key: str, properties: bytes, body: bytes) -> Promise[int]:
     """Send a reply. Like a routed publish, resolves with the number of receivers."""
-    address = routing_key.removeprefix(ADDRESS_PREFIX)
-    return map_result(channel.broker.replies.send(address, long(properties) + body), int)
+    return channel.broker.replies.send(routing_key.removeprefix(ADDRESS_PREFIX), long(properties) + body)
 
 
 def is_reply_queue(name: str) -> bool:
@@ -97,4 +95,5 @@ def is_reply_queue(name: str) -> bool:
 
 
 async def reply_consumer_exists(channel: Channel, name: str) -> bool:
-    return name == REPLY_QUEUE or await channel.broker.replies.send(name.removeprefix(ADDRESS_PREFIX), b"").wait()
+    address = name.removeprefix(ADDRESS_PREFIX)
+    return name == REPLY_QUEUE or bool(await channel.broker.replies.send(address, b"").wait())

@@ -30,6 +30,8 @@ FETCH_BYTES = 256 * 1024
 FETCH_WAIT_MS = 10_000
 RETRY_MS = 250
 """Delay before a fetch is retried while a partition has no leader."""
+DELETION_CHECK_S = 1
+"""Interval at which a consumer that has no room to fetch checks that its topic still exists."""
 WRITE_RECORDS = 200
 WRITE_BYTES = 64 * 1024
 """With WRITE_RECORDS, how much a consumer writes before it yields to the event loop."""
@@ -69,7 +71,8 @@ class StreamConsumer(Consumer):
         if type(position) is not int and position not in ("first", "last", "next"):
             return (await locate(self._timestamp_ms(position)).wait()).offset
         found = await locate("end").wait()
-        offset: int = {"first": found.start, "last": found.end - 1, "next": found.end}.get(position, position)
+        named = {"first": found.start, "last": found.end - 1, "next": found.end}
+        offset = position if isinstance(position, int) else named[position]
         return max(found.start, min(offset, found.end))
 
     def _timestamp_ms(self, position: Any) -> int:
@@ -138,7 +141,10 @@ class StreamConsumer(Consumer):
         while self.room <= 0:
             if self._has_room.is_set():
                 self._has_room = trio.Event()
-            await self._has_room.wait()
+            with trio.move_on_after(DELETION_CHECK_S):
+                await self._has_room.wait()
+            if not self.channel.broker.reader.partition_count(self._name):
+                raise NotFound(f"{self.queue} was deleted")
 
     def _write_some(self, partition: int, records: Iterator[Record], first_offset: int) -> bool:
         """Deliver as many records as there is room for. Return whether any may be left."""

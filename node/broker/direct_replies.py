@@ -42,8 +42,8 @@ class DirectReplies:
     def close(self, namespace: str, address: str) -> None:
         self._receivers.pop((namespace, address), None)
 
-    def send(self, namespace: str, address: str, reply: bytes) -> Promise[bool]:
-        """Send a reply, and resolve with whether its client took it. An empty one only checks the address.
+    def send(self, namespace: str, address: str, reply: bytes) -> Promise[int]:
+        """Send a reply, and resolve with 1 if its client took it, or else 0. An empty one only checks the address.
 
         Rejects if the address's node is reachable but the reply could not be sent or was not confirmed.
         """
@@ -52,9 +52,9 @@ class DirectReplies:
         if node == self._node_id:
             return resolved(self._deliver(namespace, address, reply))
         if not self._peers.is_up(node):
-            return resolved(False)
+            return resolved(0)
         pending = self._peers.call(node, CHANNEL, [namespace, address], [reply], SEND_TIMEOUT_MS)
-        return map_result(pending, lambda response: bool(response[0][0]))
+        return map_result(pending, lambda response: int(response[0][0]))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
@@ -62,6 +62,6 @@ class DirectReplies:
                 return resolved(([self._deliver(namespace, address, bytes(payload))], ()))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
-    def _deliver(self, namespace: str, address: str, reply: bytes) -> bool:
+    def _deliver(self, namespace: str, address: str, reply: bytes) -> int:
         deliver = self._receivers.get((namespace, address))
-        return deliver is not None and (not reply or deliver(reply))
+        return int(deliver is not None and (not reply or deliver(reply)))

@@ -140,7 +140,7 @@ class Accumulator(Actor):
         if error is None:
             for copy in copies:
                 copy.resolve(1)
-        elif isinstance(error, NotFound) and self._owner.forwarder.is_deleted(self._group):
+        elif isinstance(error, NotFound):
             for copy in copies:
                 copy.resolve(0)
         elif len(copies) > 1 and _part_may_fit(error, probed):

@@ -50,6 +50,6 @@ class SessionReplies:
     def close(self, address: str) -> None:
         self._replies.close(self._guard.names.name, address)
 
-    def send(self, address: str, reply: bytes) -> Promise[bool]:
+    def send(self, address: str, reply: bytes) -> Promise[int]:
         self._guard.require_producer()
         return self._replies.send(self._guard.names.name, address, reply)

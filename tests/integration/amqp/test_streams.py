@@ -48,7 +48,6 @@ def test_prefetch_limits_delivery_and_deletion_cancels(connection, channel):
     connection.process_data_events()
     assert len(received) == 3
     channel.queue_delete("s")
-    reading.basic_ack(3, multiple=True)
     wait_until(lambda: connection.process_data_events() or not reading.consumer_tags)
 
 
