@@ -115,7 +115,6 @@ def test_auto_delete_queue_is_gone_once_its_last_consumer_has_left(connection, c
         ({"x-max-priority": 10}, [b"9", b"5", b"3", b"0"]),
         ({"x-max-priority": 3}, [b"9", b"3", b"5", b"0"]),
         ({"x-max-length": 2}, [b"3", b"5"]),
-        ({"x-max-length": 2, "x-overflow": "reject-publish"}, [b"0", b"9"]),
     ],
 )
 def test_priorities_and_length_limits(channel, arguments, expected):
@@ -123,6 +122,14 @@ def test_priorities_and_length_limits(channel, arguments, expected):
     for priority in (0, 9, 3, 5):
         publish(channel, "q", b"%d" % priority, priority=priority)
     assert take_all(channel, "q") == expected
+
+
+def test_reject_publish_nacks_when_the_queue_is_full(channel):
+    channel.queue_declare("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
+    channel.confirm_delivery()
+    with pytest.raises(pika.exceptions.NackError):
+        publish(channel, "q", b"1", b"2", b"3")
+    assert take_all(channel, "q") == [b"1", b"2"]
 
 
 @pytest.mark.parametrize(("arguments", "expiration"), [({"x-message-ttl": 0}, None), ({}, "0")])
