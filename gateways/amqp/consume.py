@@ -62,6 +62,8 @@ def _qos(channel: Channel, method: methods.BasicQos) -> None:
         consumers.shared_prefetch = method.prefetch_count
     else:
         consumers.prefetch = method.prefetch_count
+        if channel.session.product != LIVE_PREFETCH_CLIENT:
+            return
     for consumer in consumers.by_tag.values():
         if not method.is_global:
             consumer.prefetch = method.prefetch_count

@@ -65,6 +65,7 @@ async def update_secret(session: Session, method: methods.ConnectionUpdateSecret
 
 
 async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
+    session.product = method.client_properties.get("product")
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict):
         session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)

@@ -67,6 +67,8 @@ class Session:
         self.user = ""
         """The name that the client logged in with, even if authentication is off."""
         self.virtual_host = ""
+        self.product: object = None
+        """The client library's name for itself."""
         self.capabilities: frozenset[str] = frozenset()
         """The protocol extensions that the client supports."""
         self.channel_max = CHANNELS_MAX

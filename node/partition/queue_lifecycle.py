@@ -117,7 +117,7 @@ class QueueLifecycle:
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
         if exclusive and usage.exclusive != name:
-            self._check_exclusive(name, attached)
+            self._check_exclusive(consumer, attached)
         if usage.exclusive == name if exclusive else not self.tracks_consumers or name in usage.consumers:
             return None
         self.expect(consumer)
@@ -170,14 +170,16 @@ class QueueLifecycle:
 
         gone.then(on_result)
 
-    def _check_exclusive(self, name: str, attached: list[str]) -> None:
+    def _check_exclusive(self, consumer: Consumer, attached: list[str]) -> None:
         """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
         if self._clock.monotonic_ns() < self._reattach_deadline_ns:
             raise Unavailable(
                 f"the leader of {self._topic.name} is new and is waiting for existing consumers to "
                 "reattach; try again"
             )
-        holders = self._state.shared[QUEUE_SUBSCRIPTION].consumers()
+        # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
+        holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].consumers()
+        name = consumer.consumer_id
         if any(other != name for other in (*attached, *self._attaching, *holders, *self._state.usage.consumers)):
             raise self._refusal(HAS_OTHERS)
 
