@@ -303,6 +303,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 connections_max=_connection_limit(settings, plan.descriptors),
                 refusals_max=plan.descriptors.transient,
                 heartbeat_timeout_s=settings.heartbeat_timeout_s,
+                consumer_timeout_s=settings.amqp_consumer_timeout_s,
             )
             check_authentication(settings, plan, node.broker.auth.required)
             gateway = NativeGateway(tls.for_clients("native"), node.broker, *plan.addresses.native, limits)

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, ChannelState, all_done
 from gateways.amqp.consume_unacked import Item
-from gateways.amqp.consumers import CONSUMER_TIMEOUT_MS, PREFETCH_DEFAULT, Consumer, Consumers, integer_argument
+from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_DEFAULT, Consumer, Consumers, integer_argument
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
+from gateways.amqp.queue_arguments import ATTRIBUTE_PREFIX
 from gateways.amqp.queues import locked
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
@@ -27,6 +28,7 @@ class QueueConsumer(Consumer):
     def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str) -> None:
         super().__init__(channel, method, queue)
         self._exclusive = method.exclusive
+        self._has_own_timeout = CONSUMER_TIMEOUT in method.arguments
         self._priority = integer_argument(method.arguments, "x-priority", -(1 << 63), 0)
         self._attachment: Attachment | None = None
         self._waiting: deque[tuple[int, LeasedRun, Iterator[Record]]] = deque()
@@ -45,6 +47,8 @@ class QueueConsumer(Consumer):
         await all_done([attaching]).wait()
         if error := attaching.error or self._error:
             raise _explain(self.channel, self.queue, error)
+        if not self._has_own_timeout:
+            self.timeout_ms = _timeout_ms(attaching.result().attributes, self.timeout_ms)
 
     def poll(self) -> None:
         attachment = self._attachment
@@ -128,10 +132,10 @@ class QueueConsumer(Consumer):
 class _Fetched:
     """The messages that a channel holds from one queue through basic.get."""
 
-    def __init__(self, settle: Callable[[int, str, Sequence[Item]], Promise[None]]) -> None:
+    def __init__(self, settle: Callable[[int, str, Sequence[Item]], Promise[None]], timeout_ms: int) -> None:
         self._settle = settle
         self.unacked = 0
-        self.timeout_ms = CONSUMER_TIMEOUT_MS
+        self.timeout_ms = timeout_ms
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None]:
         return self._settle(partition, action, items)
@@ -142,7 +146,7 @@ class Gets(ChannelState):
 
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
-        self._unacked = channel.state(Consumers).unacked
+        self._consumers = channel.state(Consumers)
         self._sources: dict[tuple[int, int], _Fetched] = {}
         """By (topic id, partition), so that the messages of one partition are requeued together."""
 
@@ -168,9 +172,10 @@ class Gets(ChannelState):
     def _deliver(
         self, received: ReceivedRecords, partition: int, leased: LeasedRun, queue: str, no_ack: bool
     ) -> None:
-        unacked, key = self._unacked, (received.topic_id, partition)
+        unacked, key = self._consumers.unacked, (received.topic_id, partition)
         self._sources = {each: source for each, source in self._sources.items() if source.unacked}
-        source = self._sources.setdefault(key, _Fetched(received.settle_until_applied))
+        timeout_ms = _timeout_ms(received.attributes, self._consumers.timeout_ms)
+        source = self._sources.setdefault(key, _Fetched(received.settle_until_applied, timeout_ms))
         source.unacked += 1
         tag = unacked.last_tag = unacked.last_tag + 1
         unacked.by_tag[tag] = (
@@ -196,6 +201,12 @@ def _release(received: ReceivedRecords) -> None:
     for partition, runs in received.runs.items():
         items = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
         received.settle_until_applied(partition, "release", items)
+
+
+def _timeout_ms(attributes: Mapping[str, Any], default_ms: int) -> int:
+    """Return the consumer timeout that a queue was declared with. Any client can set attributes, so check it."""
+    timeout_ms = attributes.get(ATTRIBUTE_PREFIX + CONSUMER_TIMEOUT)
+    return timeout_ms if isinstance(timeout_ms, int) and timeout_ms >= 0 else default_ms
 
 
 def _counted(properties: bytes, deliveries: int) -> bytes:

@@ -26,6 +26,7 @@ class Source(Protocol):
 
     unacked: int
     timeout_ms: int
+    """The consumer timeout, or 0 for none."""
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
         """Apply "ack", "return" or "reject". A returned promise resolves once that has committed."""
@@ -51,6 +52,8 @@ class Unacked:
 
     def deadline_ns(self, source: Source) -> int:
         """Return the time by which a message delivered now must be settled, and watch for it."""
+        if not source.timeout_ms:
+            return _NEVER_NS
         deadline_ns = self._env.clock.monotonic_ns() + source.timeout_ms * NS_PER_MS
         if deadline_ns < self._timer_ns:
             self._set_timer(deadline_ns)
@@ -136,7 +139,7 @@ class Unacked:
                 await clock.sleep_until(self._timer_ns)
                 held = chain(self.by_tag.values(), self._in_transaction.values())
                 first = min(held, key=lambda delivery: delivery[4], default=None)
-                if first is None:
+                if first is None or first[4] == _NEVER_NS:
                     self._timer_ns = _NEVER_NS
                     return
                 if first[4] <= clock.monotonic_ns():
@@ -147,6 +150,6 @@ class Unacked:
     def _time_out(self, source: Source) -> None:
         reason = (
             f"delivery acknowledgement on channel {self._channel.number} timed out. Timeout value used: "
-            f"{source.timeout_ms} ms. Acknowledge sooner, or raise x-consumer-timeout"
+            f"{source.timeout_ms} ms. Acknowledge sooner, or raise --amqp-consumer-timeout-s"
         )
         self._channel.fail(AmqpError(Code.PRECONDITION_FAILED, reason))

@@ -19,7 +19,7 @@ from replication.runtime.actor import Promise
 
 PREFETCH_DEFAULT = 2_000
 """The prefetch limit of a consumer that sets none, as for RabbitMQ's quorum queues."""
-CONSUMER_TIMEOUT_MS = 30 * 60_000
+CONSUMER_TIMEOUT = "x-consumer-timeout"
 CONSUMERS_MAX = 1_000
 """Maximum consumers per channel."""
 
@@ -33,7 +33,7 @@ class Consumer:
         self.no_ack = method.no_ack
         self.prefetch = consumers.prefetch
         """The limit that basic.qos set for this consumer, or 0."""
-        self.timeout_ms = integer_argument(method.arguments, "x-consumer-timeout", 1, CONSUMER_TIMEOUT_MS)
+        self.timeout_ms = integer_argument(method.arguments, CONSUMER_TIMEOUT, 0, consumers.timeout_ms)
         self.unacked = 0
         self.active = False
         """True from consume-ok until the consumer ends."""
@@ -110,6 +110,7 @@ class Consumers(ChannelState):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self.unacked = Unacked(channel)
+        self.timeout_ms = 1_000 * channel.session.limits.consumer_timeout_s
         self.by_tag: dict[str, Consumer] = {}
         self.prefetch = 0
         """The limit for each new consumer, or 0."""

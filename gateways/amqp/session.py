@@ -61,6 +61,7 @@ class Session:
         """For the handshake and the connection's lifecycle. Methods use `broker`, which checks permissions."""
         self.client = client
         self.handlers = handlers
+        self.limits = limits
         self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked)
         self.expected: type[Method] | None = None
         """The next method of the handshake. None before the protocol header."""

@@ -40,3 +40,5 @@ class ListenerLimits:
     input_bytes_max: int = INPUT_BYTES_MAX
     send_stall_s: float = SEND_STALL_S
     shutdown_flush_s: float = SHUTDOWN_FLUSH_S
+    consumer_timeout_s: int = 0
+    """Time allowed to settle a delivery whose lease has no deadline, or 0 for no limit."""

@@ -7,10 +7,11 @@ waiting on all of them if necessary, and then leases from one at a time so that 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Any
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
@@ -65,6 +66,8 @@ class ReceivedRecords:
     topic_id: int
     runs: dict[int, list[LeasedRun]]
     """Leased records by partition. Empty if none arrived in time."""
+    attributes: Mapping[str, Any]
+    """The `attributes` setting of the queue."""
     ready: int
     """The number of records that are left and not leased."""
     settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
@@ -206,9 +209,10 @@ class _Request:
             raise
         finally:
             self._abandon_calls()
+        attributes = dict(self._topic.settings.attributes or {})
         ready = sum(call.value.ready for call in self._calls.values() if call.value is not None)
         settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
-        return ReceivedRecords(self._topic.topic_id, self._runs, ready, settle)
+        return ReceivedRecords(self._topic.topic_id, self._runs, attributes, ready, settle)
 
     def abandon(self) -> None:
         """Stop waiting, and requeue the records, including any that are on their way to this node."""

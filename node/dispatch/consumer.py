@@ -59,6 +59,8 @@ class Consumer:
     options: DispatchOptions = DEFAULT_DISPATCH_OPTIONS
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
+    acking: int = 0
+    """Leased records that no longer count against `prefetch`, because their acknowledgement is proposed."""
     paused: bool = False
     throttled: bool = False
     """Whether new leases are withheld because the client's prefetch buffer is full."""

@@ -14,7 +14,7 @@ from typing import Any
 import structlog
 
 from node.delivery.subscription import LeaseItem, SharedSubscription
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX
+from node.dispatch.command_chunks import ENTRY_RANGES_MAX, Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant, LeasedRun
 from node.dispatch.lease_selector import LeaseSelector
 from node.dispatch.poison_isolation import isolation_ms
@@ -213,6 +213,26 @@ class Dispatcher:
                 self._choose_in_pool(pool, consumers, proposed_next, grant_max, available, grants)
         return grants
 
+    def anticipate_ack(self, subscription: str, items: Sequence[LeaseItem], waiter: Waiter) -> Waiter:
+        """Free an AMQP consumer's credit while its ACK is in flight, and return the waiter for that command.
+
+        The next lease then commits together with the ACK. Such a consumer acknowledges only its own records.
+        """
+        pool = self._pools.get(subscription)
+        if pool is None or not items or (lease := pool.shared.window.leases.by_id.get(items[0][0])) is None:
+            return waiter
+        consumer = pool.consumers.get(lease.consumer)
+        if consumer is None or not consumer.holds:
+            return waiter
+        records = sum([last - first + 1 for _, first, last in items])
+        consumer.acking += records
+
+        def on_result(result: Any) -> None:
+            consumer.acking -= records
+            waiter(result)
+
+        return on_result
+
     def on_lease_result(self, grant: Grant, result: Any) -> None:
         if isinstance(result, PlaitError):
             self.cancel_grant(grant)
@@ -344,7 +364,9 @@ class Dispatcher:
         return sum(isolation_ms(state.suspicion) for _, _, state in shared.window.runs(offset, offset))
 
     def _credit(self, pool: _ConsumerPool, consumer: Consumer) -> int:
-        return consumer.prefetch - consumer.reserved - pool.shared.leased_by(consumer.consumer_id)
+        return (
+            consumer.prefetch + consumer.acking - consumer.reserved - pool.shared.leased_by(consumer.consumer_id)
+        )
 
     def _unreserve(self, grant: Grant, lease_id: int = -1) -> None:
         self._in_flight.pop(grant, None)

@@ -12,7 +12,7 @@ from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, FIRST_FEATURE, check_features
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.command_chunks import ignore_result
+from node.dispatch.command_chunks import Waiter, ignore_result
 from node.dispatch.consumer import UNRANKED
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.clock import LogClock
@@ -214,7 +214,9 @@ class PartitionLeader:
         if message.command[0] == Command.CLAIM:
             self._claim(message)
         else:
-            waiter = message.promise.complete
+            waiter: Waiter = message.promise.complete
+            if message.command[0] == Command.ACK:
+                waiter = self._dispatcher.anticipate_ack(message.command[1], message.command[2], waiter)
             for command, on_result in self._dispatcher.soft.split_ack(message.command, waiter):
                 self.proposals.add(command, on_result)
 

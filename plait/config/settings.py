@@ -257,6 +257,15 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"unit": "seconds", "shape": "DURATION"},
         ),
     ] = 60
+    amqp_consumer_timeout_s: Annotated[
+        int,
+        Meta(
+            ge=0,
+            le=365 * 86_400,
+            description="Close an AMQP channel that leaves a delivery unacknowledged for this long; 0 disables it",
+            extra={"unit": "seconds", "shape": "DURATION"},
+        ),
+    ] = 1_800
     storage: Storage = Storage()
     log: Log = Log()
 

@@ -1,0 +1,127 @@
+"""Consuming on three nodes, with login, and from queues that native producers fill."""
+
+import asyncio
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import aio_pika
+import pika
+import pytest
+
+from tests.integration.amqp.broker import running_broker, wait_until
+from tests.integration.amqp.test_consume import Inbox, drain, fill, ready
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        peers = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+
+    def start(number):
+        (folder := tmp_path / str(number)).mkdir()
+        return stack.enter_context(running_broker(folder, "--peer", peers[number], "--initial", ",".join(peers)))
+
+    with ExitStack() as stack:
+        with ThreadPoolExecutor(3) as pool:
+            started = list(pool.map(start, range(3)))
+        yield started
+        for node in started:
+            assert "Traceback" not in node.log.read_text()
+
+
+def leader_and_followers(nodes):
+    with nodes[0].native() as client:
+        leader = client.queue("q", create=False).describe().details["partitions_detail"][0]["leader"]
+    return sorted(nodes, key=lambda node: node.ready["node_id"] != leader)
+
+
+@pytest.mark.verify
+def test_a_leader_kill_is_invisible_to_a_consumer_on_a_follower(nodes):
+    with nodes[0].connect() as connection:
+        fill(connection.channel(), 300)
+    leader, follower, other = leader_and_followers(nodes)
+
+    async def consume():
+        async with await aio_pika.connect(follower.url) as connection:
+            channel = await connection.channel()
+            await channel.set_qos(20, global_=True)
+            queue, got = await channel.get_queue("q"), asyncio.Queue()
+            held = await queue.get()
+            await queue.consume(got.put)
+            for number in range(1, 300):
+                message = await got.get()
+                assert (int(message.body), message.redelivered) == (number, False)
+                if number == 50:
+                    await channel.set_qos(40, global_=True)
+                if number == 100:
+                    leader.process.kill()
+                await message.ack()
+            await held.ack()
+
+    asyncio.run(asyncio.wait_for(consume(), 60))
+    with other.connect() as connection:
+        assert drain(connection.channel()) == []
+    with other.native() as client:
+        assert client.queue("q", create=False).describe().details["partitions_detail"][0]["backlog_records"] == 0
+
+
+@pytest.mark.verify
+def test_losing_a_node_requeues_the_messages_of_its_channels(nodes):
+    with nodes[0].connect() as connection:
+        fill(connection.channel(), 6)
+    _, follower, other = leader_and_followers(nodes)
+    channel = follower.connect().channel()
+    channel.basic_get("q")
+    channel.basic_qos(prefetch_count=1, global_qos=True)
+    inbox = Inbox(channel)
+    inbox.wait(1)
+    channel.basic_qos(prefetch_count=2, global_qos=True)
+    inbox.wait(2)
+    channel.basic_cancel(inbox.tag)
+    Inbox(channel)
+    channel.basic_ack(2)
+    ready(channel)
+    follower.process.kill()
+    with other.connect() as connection:
+        channel = connection.channel()
+        wait_until(lambda: ready(channel) == 5)
+        found = drain(channel)
+    assert [number for number, _ in found] == [0, 2, 3, 4, 5]
+    assert found[:2] == [(0, True), (2, True)]
+
+
+def test_compressed_batches_in_several_partitions_respect_the_prefetch_limit(broker, channel):
+    with broker.native() as client, client.queue("q", partitions=4).producer(compression="zstd") as producer:
+        for number in range(80):
+            producer.send(b"%d" % number + b" " * 200, key=b"%d" % (number // 5))
+    method, _, body = channel.basic_get("q", auto_ack=True)
+    assert method.message_count == 79
+    channel.basic_qos(prefetch_count=2)
+    inbox = Inbox(channel)
+    for acked in range(79):
+        assert len(inbox.wait(acked + 1)) <= acked + 2
+        channel.basic_ack(inbox.got[acked][0].delivery_tag)
+    assert sorted([int(body), *inbox.wait(79)]) == list(range(80))
+
+
+@pytest.mark.verify
+def test_revoking_read_permission_cancels_the_consumer(tmp_path):
+    (tmp_path / "password").write_text("admin-password")
+    with (
+        running_broker(tmp_path, "--admin-password-file", str(tmp_path / "password")) as broker,
+        broker.native(user="admin", password="admin-password") as client,
+    ):
+        client.queue("q").publish(b"0")
+        client.create_user("worker", "worker-password")
+        client.grant("worker", read="q")
+        with broker.connect(credentials=pika.PlainCredentials("worker", "worker-password")) as connection:
+            channel, cancelled = connection.channel(), []
+            channel.add_on_cancel_callback(cancelled.append)
+            Inbox(channel).wait(1)
+            client.revoke("worker")
+            wait_until(lambda: connection.process_data_events(0) or cancelled)
+            wait_until(lambda: not client.queue("q").describe().details["partitions_detail"][0]["leased"])
+            with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
+                channel.basic_get("q")
