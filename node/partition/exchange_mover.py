@@ -15,8 +15,8 @@ from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, BlockedWarning, TargetPartition
+from node.partition.dead_letter_routing import death_counts, rerouted, routing_keys
 from node.records.cache import RecordCache
-from node.records.dead_letter_routing import death_counts, rerouted, routing_keys
 from node.records.entries import Command
 from node.state.dead_letter_outbox import (
     MOVE_BYTES,

@@ -13,8 +13,8 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
+from node.partition.dead_letter_routing import with_source_route
 from node.records.cache import RecordCache
-from node.records.dead_letter_routing import with_source_route
 from node.records.entries import Command
 from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head, subscription_of
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState

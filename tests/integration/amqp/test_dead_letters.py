@@ -1,0 +1,103 @@
+"""Dead-letter exchanges and the `x-death` headers, through AMQP clients."""
+
+import time
+from datetime import datetime
+
+import kombu
+import pika
+import pytest
+from kombu.transport import native_delayed_delivery as delayed
+
+from tests.integration.amqp.broker import wait_until
+
+
+def declare(channel, name, exchange=None, routing_key=None, **arguments):
+    arguments = {"dead_letter_exchange": exchange, "dead_letter_routing_key": routing_key, **arguments}
+    given = {f"x-{key.replace('_', '-')}": value for key, value in arguments.items() if value is not None}
+    channel.queue_declare(name, durable=True, arguments=given)
+
+
+def get(channel, queue):
+    def attempt():
+        found = channel.basic_get(queue)
+        return found[0] and found
+
+    return wait_until(attempt)
+
+
+def reject(channel, queue):
+    channel.basic_reject(get(channel, queue)[0].delivery_tag, requeue=False)
+
+
+def counts(properties):
+    return [(each["queue"], each["reason"], each["count"]) for each in properties.headers["x-death"]]
+
+
+def test_expired_message_keeps_its_keys_and_loses_its_expiration(channel):
+    declare(channel, "jobs", "amq.direct")
+    channel.queue_bind("jobs", "amq.fanout")
+    for key in ("to", "cc", "bcc"):
+        declare(channel, key)
+        channel.queue_bind(key, "amq.direct", key)
+    sent = pika.BasicProperties(expiration="1", message_id="id", headers={"CC": ["cc"], "BCC": ["bcc"], "n": 1})
+    channel.basic_publish("amq.fanout", "to", b"body", sent)
+    for queue in ("to", "cc", "bcc"):
+        method, properties, body = get(channel, queue)
+        assert (method.exchange, method.routing_key, method.redelivered) == ("amq.direct", "to", False)
+        assert (body, properties.expiration, properties.message_id) == (b"body", None, "id")
+        assert isinstance(properties.headers["x-death"][0].pop("time"), datetime)
+        death = {"exchange": "amq.fanout", "queue": "jobs", "reason": "expired"}
+        assert properties.headers == {
+            "CC": ["cc"],
+            "n": 1,
+            "x-death": [{**death, "count": 1, "routing-keys": ["to", "cc"], "original-expiration": "1"}],
+            **{f"x-{which}-death-{key}": value for which in ("first", "last") for key, value in death.items()},
+        }
+
+
+def test_retry_loop_counts_until_a_client_republishes(channel):
+    declare(channel, "work", "", "wait")
+    declare(channel, "wait", "", "work", message_ttl=1)
+    channel.basic_publish("", "work", b"job")
+    for _ in range(3):
+        reject(channel, "work")
+    method, properties, body = get(channel, "work")
+    assert counts(properties) == [("wait", "expired", 3), ("work", "rejected", 3)]
+    assert [properties.headers[f"x-{which}-death-queue"] for which in ("first", "last")] == ["work", "wait"]
+    channel.basic_ack(method.delivery_tag)
+    channel.basic_publish("", "work", body, properties)
+    method, republished, _ = get(channel, "work")
+    assert republished.headers["x-death"] == properties.headers["x-death"]
+    channel.basic_nack(method.delivery_tag, requeue=False)
+    assert counts(get(channel, "work")[1]) == [("wait", "expired", 1), ("work", "rejected", 1)]
+
+
+def test_overflow_and_the_delivery_limit_have_rabbitmq_reasons(channel):
+    declare(channel, "dead")
+    declare(channel, "jobs", "", "dead", max_length=1, delivery_limit=1, queue_type="quorum")
+    channel.confirm_delivery()
+    for body in (b"old", b"new"):
+        channel.basic_publish("", "jobs", body)
+    for _ in range(2):
+        channel.basic_reject(get(channel, "jobs")[0].delivery_tag, requeue=True)
+    found = [(body, counts(properties)) for _, properties, body in (get(channel, "dead") for _ in range(2))]
+    assert found == [(b"old", [("jobs", "maxlen", 1)]), (b"new", [("jobs", "delivery_limit", 1)])]
+
+
+@pytest.mark.verify
+def test_celery_native_delayed_delivery(broker, channel):
+    tasks = kombu.Queue("tasks", kombu.Exchange("tasks", "topic"), "tasks")
+    with kombu.Connection(broker.url) as connection:
+        tasks(connection).declare()
+        delayed.declare_native_delayed_delivery_exchanges_and_queues(connection, "quorum")
+        delayed.bind_queue_to_native_delayed_delivery_exchange(connection, tasks)
+    start_s = time.monotonic()
+    for countdown in (7, 2):
+        key = delayed.calculate_routing_key(countdown, "tasks")
+        channel.basic_publish(delayed.level_name(delayed.MAX_LEVEL), key, b"%d" % countdown)
+    for countdown, levels in ((2, [1]), (7, [0, 1, 2])):
+        _, properties, body = get(channel, "tasks")
+        print("LATE", time.monotonic() - start_s - countdown)
+        assert countdown - 0.1 < time.monotonic() - start_s < countdown + 5
+        assert body == b"%d" % countdown
+        assert counts(properties) == [(delayed.level_name(level), "expired", 1) for level in levels]
