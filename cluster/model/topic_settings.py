@@ -226,6 +226,8 @@ class QueueSettings:
     """
     dead_letter_routing_key: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
     """The routing key for `dead_letter_exchange`. None keeps each message's own routing keys."""
+    dead_letter_namespace: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
+    """Set by the broker for a queue in an unregistered namespace, which the queue's key does not identify."""
     delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE)
     """Default delivery delay, which a message can override."""
     message_ttl_ms: int | None = _setting(

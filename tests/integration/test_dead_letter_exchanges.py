@@ -9,6 +9,7 @@ import plait
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.model.dead_letter_counts import read_counts
 from node.broker.exchanges import BindingInfo, ExchangeInfo
+from plait.worker.sources import QueueSource
 from tests.integration.test_cluster_simulated import simulate
 from tests.integration.virtual_logins import secured
 from tests.sampling import sampled
@@ -169,12 +170,21 @@ async def test_setting_needs_read_on_the_queue_and_write_on_the_exchange(site):
         with pytest.raises(plait.PermissionDenied, match=missing):
             await user.queue(name, dead_letter_exchange=exchange)
     jobs = await user.queue("jobs", dead_letter_exchange="dlx")
+    await QueueSource("jobs", "jobs.dead", {}).declare(user)  # a worker needs no dead-letter queue of its own
     await jobs.change(dead_letter_routing_key="a")
     await site.admin.change("jobs", dead_letter_exchange="")
     with pytest.raises(plait.PermissionDenied):
         await jobs.change(dead_letter_routing_key="b")
-    with pytest.raises(plait.SettingInvalid, match="has no exchanges"):
-        await (await site.connect("admin", "unregistered")).queue("jobs", dead_letter_exchange="")
+
+
+@secured
+async def test_exchange_is_in_the_namespace_of_the_client_that_set_it(site):
+    settings = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead", "dead_letter_namespace": "other"}
+    for client, name in ((site.admin, "unregistered.a"), (await site.connect("admin", "unregistered"), "b")):
+        dead, jobs = await client.queue("dead"), await client.queue(name, **settings, **EXPIRING)
+        await jobs.publish(b"x")
+        assert (await take(dead))[0].value == b"x"
+        assert await drained(jobs) == {}
 
 
 async def _fan_out_through_leader_changes(world):

@@ -6,27 +6,20 @@ from typing import Any
 
 from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
 from node.broker.access.guard import Guard
-from node.broker.access.namespace import ESCAPE
-from plait.wire.errors import SettingInvalid
+from node.broker.access.namespace import ESCAPE, EXCHANGE_NAMESPACE
 
 
 def exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | None:
-    """Return the permission key of the exchange that `settings` make `source` write to, or None if they do not.
-
-    Raises SettingInvalid if the session's namespace is not registered, and so has no exchanges.
-    """
-    exchange = settings.get("dead_letter_exchange")
-    if "dead_letter_routing_key" in settings and "dead_letter_exchange" not in settings:
-        topic = guard.catalogue.topic(source)
-        exchange = getattr(topic and topic.settings, "dead_letter_exchange", None) or ""
+    """Return the permission key of the exchange that `settings` make `source` write to, or None if they do not."""
+    if settings.get("dead_letter_exchange") is None and "dead_letter_routing_key" not in settings:
+        return None
+    topic = guard.catalogue.topic(source)
+    current = topic and topic.settings
+    exchange = settings.get("dead_letter_exchange", getattr(current, "dead_letter_exchange", None) or "")
     if not isinstance(exchange, str):
         return None
-    namespace, name = guard.names.owner(source)[0], exchange or DEFAULT_EXCHANGE_ALIAS
-    if guard.names.name not in ("", namespace):
-        raise SettingInvalid(
-            f"setting dead_letter_exchange: namespace {guard.names.name!r} has no exchanges; "
-            "register it with `plait namespace create`"
-        )
-    if namespace:
+    name = exchange or DEFAULT_EXCHANGE_ALIAS
+    unregistered = settings.get(EXCHANGE_NAMESPACE, getattr(current, EXCHANGE_NAMESPACE, None))
+    if namespace := guard.names.owner(source)[0] or unregistered:
         return f"{namespace}.{name}"
     return name if guard.names.owner(name) == ("", name) else ESCAPE + name

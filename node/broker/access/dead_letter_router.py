@@ -8,7 +8,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import DEFAULT_EXCHANGE
 from cluster.model.topic_settings import QueueSettings
-from node.broker.access.namespace import Namespace
+from node.broker.access.namespace import EXCHANGE_NAMESPACE, Namespace
 from node.broker.exchange_router import find_destinations, find_exchange
 from node.metadata.service import Metadata
 from node.state.routed_dead_letters import Route
@@ -59,8 +59,8 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
         return False
     namespace = _owner(catalogue, source.name)[0]
     if settings.dead_letter_exchange == DEFAULT_EXCHANGE:
-        owner, name = _owner(catalogue, queue)
-        return owner == namespace and settings.dead_letter_routing_key in (None, name)
+        local, key = _names(catalogue, namespace), settings.dead_letter_routing_key
+        return local.has(queue) if key is None else local.qualify(key) == queue
     bindings, names = catalogue.definitions.exchanges.bindings, [settings.dead_letter_exchange]
     seen = set(names)
     for name in names:  # grows during the loop
@@ -78,6 +78,13 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
 
 
 def _owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
-    """Return the namespace of a queue, and its name there."""
+    """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
+    topic = catalogue.topic(key)
+    if namespace := getattr(topic and topic.settings, EXCHANGE_NAMESPACE, None):
+        return namespace, key.removeprefix(f"{namespace}.")
+    return _names(catalogue, "").owner(key)
+
+
+def _names(catalogue: Catalogue, namespace: str) -> Namespace:
     hosts = catalogue.definitions.hosts
-    return Namespace("", lambda prefix: bool(prefix) and hosts.of_namespace(prefix) is not None, False).owner(key)
+    return Namespace(namespace, lambda prefix: bool(prefix) and hosts.of_namespace(prefix) is not None, False)

@@ -17,6 +17,8 @@ ESCAPE = "/"
 """Starts the key of a name in the default namespace that would otherwise belong to a registered namespace."""
 NAME_SETTINGS = ("dead_letter",)
 """Settings whose value names another queue, and so needs the namespace prefix."""
+EXCHANGE_NAMESPACE = "dead_letter_namespace"
+"""The setting that records where a dead-letter exchange is. Clients cannot set it."""
 ERROR_MESSAGE_CHARACTERS = 2_000
 """Length at which an error message for a client is truncated."""
 
@@ -67,7 +69,10 @@ class Namespace:
 
     def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Add the namespace prefix to settings that name a queue, such as `dead_letter`."""
-        return self._with_names(settings, self.qualify)
+        qualified = self._with_names(settings, self.qualify)
+        if self.name and settings.get("dead_letter_exchange") is not None and not self._is_registered(self.name):
+            qualified[EXCHANGE_NAMESPACE] = self.name
+        return qualified
 
     def unqualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         return self._with_names(settings, self.unqualify)
@@ -92,7 +97,7 @@ class Namespace:
 
     @staticmethod
     def _with_names(settings: dict[str, Any], translate: Callable[[str], str]) -> dict[str, Any]:
-        changed = dict(settings)
+        changed = {key: value for key, value in settings.items() if key != EXCHANGE_NAMESPACE}
         for key in NAME_SETTINGS:
             if isinstance(changed.get(key), str) and changed[key]:
                 changed[key] = translate(changed[key])

@@ -1,5 +1,7 @@
 """Dead-letter exchanges and the `x-death` headers, through AMQP clients."""
 
+import subprocess
+import sys
 import time
 from datetime import datetime
 
@@ -85,6 +87,29 @@ def test_overflow_and_the_delivery_limit_have_rabbitmq_reasons(channel):
 
 
 @pytest.mark.verify
+def test_cli_sets_the_default_exchange(broker, channel):
+    declare(channel, "007")
+    command = [sys.executable, "-m", "plait", "queue", "create", "jobs", "--dead-letter-exchange", ""]
+    where = ["--address", broker.ready["native"], "--namespace", broker.virtual_host]
+    subprocess.run([*command, "--dead-letter-routing-key", "007", *where], check=True)
+    channel.basic_publish("", "jobs", b"job")
+    reject(channel, "jobs")
+    assert counts(get(channel, "007")[1]) == [("jobs", "rejected", 1)]
+
+
+@pytest.mark.verify
+def test_many_and_large_messages_arrive_in_order(broker, channel):
+    declare(channel, "dead")
+    declare(channel, "jobs", "", "dead", message_ttl=500)
+    bodies = [b"%d" % number * (500_000 if number % 1_000 == 0 else 1) for number in range(10_000)]
+    for body in bodies:
+        channel.basic_publish("", "jobs", body)
+    wait_until(lambda: channel.queue_declare("dead", passive=True).method.message_count == len(bodies))
+    deliveries = channel.consume("dead", auto_ack=True, inactivity_timeout=30)
+    assert all(next(deliveries)[2] == body for body in bodies)
+
+
+@pytest.mark.verify
 def test_celery_native_delayed_delivery(broker, channel):
     tasks = kombu.Queue("tasks", kombu.Exchange("tasks", "topic"), "tasks")
     with kombu.Connection(broker.url) as connection:
@@ -97,7 +122,6 @@ def test_celery_native_delayed_delivery(broker, channel):
         channel.basic_publish(delayed.level_name(delayed.MAX_LEVEL), key, b"%d" % countdown)
     for countdown, levels in ((2, [1]), (7, [0, 1, 2])):
         _, properties, body = get(channel, "tasks")
-        print("LATE", time.monotonic() - start_s - countdown)
         assert countdown - 0.1 < time.monotonic() - start_s < countdown + 5
         assert body == b"%d" % countdown
         assert counts(properties) == [(delayed.level_name(level), "expired", 1) for level in levels]
