@@ -173,6 +173,10 @@ class Dispatcher:
     def ids(self) -> list[str]:
         return [consumer_id for pool in self._pools.values() for consumer_id in pool.consumers]
 
+    def has_holders(self) -> bool:
+        """Return whether any consumer gets leases without a deadline."""
+        return any(each.holds for pool in self._pools.values() for each in pool.consumers.values())
+
     def available(self, subscription: str, proposed_next: int) -> int:
         """Return how many records of a subscription that has a consumer could be assigned now."""
         return self._pools[subscription].selector.available(proposed_next)

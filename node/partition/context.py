@@ -89,6 +89,8 @@ class PartitionContext:
     has_pending_dead_letters: Callable[[Topic], Awaitable[bool]] = _no_dead_letters
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
     dead_letter_router: DeadLetterRouter | None = None
+    is_up: Callable[[int], bool] = lambda node: True
+    """Returns whether a node is reachable from this one."""
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)

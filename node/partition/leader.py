@@ -11,6 +11,7 @@ from cluster.admission.partition import PartitionAdmission
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, FIRST_FEATURE, check_features
+from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import Waiter, ignore_result
 from node.dispatch.consumer import UNRANKED
@@ -30,12 +31,14 @@ from node.partition.mailbox import (
     DeadLettered,
     Detach,
     NodesChanged,
+    PeerDown,
     Poll,
     SettingsChanged,
     Submit,
     SubscriptionsChanged,
 )
 from node.partition.movers import Movers
+from node.partition.orphaned_leases import OrphanedLeases
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.publish import Publish, PublishHandler, eviction_command
 from node.partition.queue_lifecycle import QueueLifecycle
@@ -101,6 +104,7 @@ class PartitionLeader:
             lambda: len(replica.topic.groups),
             self._request_housekeeping,
         )
+        self._orphans = OrphanedLeases(state, context.is_up)
         self._receives = ReceiveHandler(
             state, dispatcher, replica.policy, replica.lifecycle, self.proposals, replica.schedule_turn
         )
@@ -115,6 +119,7 @@ class PartitionLeader:
         self._lifecycle.set_term(self._term, self._publishes.log_time_ms, alone=self._context.alone())
         self._lifecycle.poll()
         self._expiry.release_dead_nodes()
+        self._orphans.check(self._publishes.log_time_ms)
         replica.movers.set_term(self._term)
         replica.subscription_sync.set_term(self._term)
         replica.cleaner.set_term(self._term)
@@ -189,6 +194,8 @@ class PartitionLeader:
                 self._release_consumers(message)
             case NodesChanged():
                 self._expiry.release_dead_nodes()
+            case PeerDown():
+                self._orphans.on_peer_down(self._publishes.log_time_ms)
             case SettingsChanged():
                 self._configure()
                 self._retention.next_trim_ns = now_ns
@@ -336,6 +343,8 @@ class PartitionLeader:
             self._replica.when_confirmed(request, partial(self._fetches.time_out, request))
         self._publishes.tick(now_ns)
         self._expiry.expire(log_time_ms)
+        if self._orphans.next_ms is not None and self._orphans.next_ms <= log_time_ms:
+            self._release_consumers(ConsumersGone(self._orphans.check(log_time_ms), loss=EXCUSED))
         if (command := self._lifecycle.idle_command(log_time_ms, self._dispatcher.ids)) is not None:
             self.proposals.add(command, self._lifecycle.on_idle_result)
         if self._retention.is_release_due(now_ns):
@@ -361,6 +370,7 @@ class PartitionLeader:
             self._dispatcher.soft.due_ms,
             self._dispatcher.retry_ms,
             self._receives.next_ms,
+            self._orphans.next_ms,
             *self._expiry.deadlines_ms(),
         ):
             if due_ms is not None:

@@ -75,6 +75,11 @@ class NodesChanged:
 
 
 @dataclass(slots=True)
+class PeerDown:
+    """A node became unreachable, and its clients may hold leases without a deadline."""
+
+
+@dataclass(slots=True)
 class SettingsChanged:
     """The settings of the topic or queue changed."""
 

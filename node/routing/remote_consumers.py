@@ -14,7 +14,8 @@ from functools import partial
 from typing import Any
 
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
-from node.partition.mailbox import Attach, Detach, Poll
+from node.partition.mailbox import Attach, Detach, PeerDown, Poll
+from node.partition.orphaned_leases import owners_without_deadline
 from node.replicas import Replicas
 from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
@@ -320,6 +321,11 @@ class RemoteConsumers:
             response.complete_from(done)
 
     def _node_changed(self, node: int, up: bool) -> None:
-        session = self._sessions.pop(node, None) if not up else None
-        if session is not None:
+        if up:
+            return
+        for partition in self._replicas.all_partitions():
+            leads = partition.leader is not None
+            if leads and (partition.dispatcher.has_holders() or owners_without_deadline(partition.state)):
+                partition.post(PeerDown(), always=True)
+        if (session := self._sessions.pop(node, None)) is not None:
             session.close()

@@ -1,0 +1,50 @@
+"""Finds leases without a deadline whose owner's node is unreachable.
+
+Other leases time out. These would stay until the node restarts or is declared dead, which takes minutes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from node.delivery.lease_owners import NO_DEADLINE_MS, connection_of
+from node.state.machine import PartitionState
+
+UNREACHABLE_MS = 10_000
+"""How long a node must be unreachable from the leader before the leases of its clients are released."""
+CHECK_MS = 2_000
+"""Interval of checks while a node is unreachable. Longer than it takes a new lease to become durable."""
+
+
+def owners_without_deadline(state: PartitionState) -> list[str]:
+    found: list[str] = []
+    for shared in state.shared.values():
+        leases = shared.window.leases
+        for owner in filter(connection_of, shared.consumers()):
+            for _, _, run in shared.window.runs_of_lease(leases.by_id[leases.lease_ids(owner, 1)[0]], 1):
+                if run.until_ms - run.leased_ms >= NO_DEADLINE_MS:
+                    found.append(owner)
+    return found
+
+
+class OrphanedLeases:
+    """Tracks the unreachable nodes that hold leases of one partition, during one term."""
+
+    def __init__(self, state: PartitionState, is_up: Callable[[int], bool]) -> None:
+        self._state = state
+        self._is_up = is_up
+        self._since_ms: dict[int, int] = {}  # by node
+        self.next_ms: int | None = None
+        """The log time at which to call `check`."""
+
+    def on_peer_down(self, now_ms: int) -> None:
+        if self.next_ms is None:
+            self.next_ms = now_ms + CHECK_MS
+
+    def check(self, now_ms: int) -> list[str]:
+        """Return the owners whose leases must be released now."""
+        nodes = {owner: connection_of(owner)[0] for owner in owners_without_deadline(self._state)}
+        down = {owner: node for owner, node in nodes.items() if not self._is_up(node)}
+        self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
+        self.next_ms = now_ms + CHECK_MS if down else None
+        return [owner for owner, node in down.items() if now_ms - self._since_ms[node] >= UNREACHABLE_MS]
