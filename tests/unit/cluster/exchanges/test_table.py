@@ -112,7 +112,6 @@ def test_reserved_prefix_allows_only_redeclaring_predeclared_exchanges(harness):
         (exchange("x" * 256), errors.NameInvalid),
         (exchange("é" * 128), errors.NameInvalid),
         (exchange("a\nb"), errors.NameInvalid),
-        (exchange("x", host="nowhere"), errors.NotFound),
         (exchange("x", arguments={"alternate-exchange": 5}), errors.BadRequest),
         (exchange("x", arguments={"x": "y" * ARGUMENTS_BYTES_MAX}), errors.BadRequest),
         (exchange("x", arguments={"x": [[[[[[[[1]]]]]]]]}), errors.BadRequest),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import browse, errors, messages, permissions, queue_admin, receive, subscribing, users
+from plait.wire import browse, errors, exchanges, messages, permissions, queue_admin, receive, subscribing, users
 from plait.wire.batch import RecordRun
 from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MAX, U32_MAX
 from plait.wire.frames import FrameReader, encode_frame
@@ -149,6 +149,14 @@ REQUESTS = [
     (permissions.CreateNamespace(1, "n", True), "84 1861 01 616e f5"),
     (permissions.ListNamespaces(1), "82 1862 01"),
     (permissions.DeleteNamespace(1, "n"), "83 1863 01 616e"),
+    (exchanges.DeclareExchange(1, "x", "t", True, False, False, {}), "88 1864 01 6178 6174 f5 f4 f4 a0"),
+    (exchanges.DeleteExchange(1, "x", True), "84 1865 01 6178 f5"),
+    (exchanges.DescribeExchange(1, "x"), "83 1866 01 6178"),
+    (exchanges.ListExchanges(1), "82 1867 01"),
+    (exchanges.Bind(1, "x", "q", "queue", "k", {}), "87 1868 01 6178 6171 657175657565 616b a0"),
+    (exchanges.Unbind(1, "x", "q", "queue", "k", {}), "87 1869 01 6178 6171 657175657565 616b a0"),
+    (exchanges.ListBindings(1, "x"), "83 186a 01 6178"),
+    (exchanges.PublishToExchange(1, "x", "k", None, 1), "86 186b 01 6178 616b f6 01"),
     (queue_admin.Claim(23, 1, 0, [(3, 4)], 5000, 10, True), "88 1837 17 01 00 81 820304 191388 0a f5"),
     (queue_admin.Purge(24, "q", [(0, 5)], False), "85 1838 1818 6171 81 820005 f4"),
     (queue_admin.Redrive(25, "d", "t", "", "q", 0), "87 1839 1819 6164 6174 60 6171 00"),

@@ -1,0 +1,73 @@
+"""`plait import rabbitmq` and `plait exchange`."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from plait.cli.app import run
+
+EXPORT = Path(__file__).with_name("definitions.json")
+
+
+@pytest.fixture
+def cli(broker, capsys):
+    def call(*arguments):
+        code = run([*map(str, arguments), "--server", broker.ready["native"], "--namespace", broker.virtual_host])
+        return code, "".join(capsys.readouterr())
+
+    return call
+
+
+def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
+    for _ in range(2):
+        code, output = cli("import", "rabbitmq", EXPORT, "--json")
+        report = json.loads(output)
+        assert list(report["imported"].values()) == [2, 2, 3, 4, 2, 1], report
+        assert (code, [each["name"] for each in report["unmapped"] if each["failed"]]) == (1, ["shards"])
+    for text in ("ha-mode", "x-queue-mode", "monitoring", "shovel", "topic permission", "default queue type"):
+        assert text in output
+    imported = replace(broker, virtual_host="imported")
+    with imported.connect() as connection, imported.native() as client:
+        channel = connection.channel()
+        channel.exchange_declare("events", "topic", durable=True)
+        channel.queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum", "x-message-ttl": 60000})
+        settings = client.describe("orders").settings
+        names = ("message_ttl_ms", "max_backlog_records", "dead_letter_exchange")
+        assert [settings[name] for name in names] == [60_000, 500, "unrouted"]
+        assert [client.exchange("amq.topic").publish(b"m", key) for key in ("order.new", "other")] == [2, 1]
+        (granted,) = next(each["permissions"] for each in client.users() if each["name"] == "checkout")
+        assert (granted["read"], granted["configure"]) == (["*"], [])
+
+
+def test_a_single_vhost_export_in_utf_16_goes_to_the_namespace(broker, cli, tmp_path):
+    file = tmp_path / "vhost.json"
+    file.write_text('{"queues": [{"name": "é", "arguments": []}]}', encoding="utf-16")
+    assert cli("import", "rabbitmq", file)[0] == 0
+    with broker.native() as client:
+        assert [each.name for each in client.list()] == ["é"]
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"), [("{", "not valid JSON"), ("[]", "not a RabbitMQ"), ('{"queues": [{}]}', "queues[0]")]
+)
+def test_an_invalid_file_is_a_usage_error(cli, tmp_path, content, cause):
+    (tmp_path / "bad.json").write_text(content)
+    code, output = cli("import", "rabbitmq", tmp_path / "bad.json")
+    assert (code, cause in output) == (2, True)
+
+
+def test_exchange_commands(cli):
+    binding = ("x", "q", "--argument", "colour=red")
+    assert cli("queue", "create", "q")[0] == 0
+    assert cli("exchange", "declare", "x", "--type", "headers", "--auto-delete")[0] == 0
+    assert cli("exchange", "bind", *binding)[0] == 0
+    assert '{"colour": "red"}' in cli("exchange", "bindings", "x")[1]
+    assert cli("exchange", "publish", "x", "m", "--header", "colour=red") == (0, "published to 1 destination\n")
+    assert cli("exchange", "publish", "x", "m")[0] == 1
+    assert cli("exchange", "delete", "x", "--if-unused")[0] == 1
+    assert "no such binding" in cli("exchange", "unbind", "x", "q")[1]
+    assert "unbound q" in cli("exchange", "unbind", *binding)[1]
+    assert cli("exchange", "delete", "x") == (0, "there is no exchange x\n")
+    assert "amq.topic" in cli("exchange", "list")[1]
