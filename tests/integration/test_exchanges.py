@@ -145,6 +145,7 @@ async def test_permissions_on_exchanges(site):
     assert await outcomes([ann.publish("x", "", b"m", (), "c")]) == [denied]
 
 
+@pytest.mark.verify
 async def test_every_node_routes_at_once_and_in_order_across_a_leader_kill(tmp_path):
     async with running_cluster(tmp_path) as cluster:
         sessions = {node.node_id: node.broker.session(ANONYMOUS, "") for node in cluster.nodes}

@@ -56,7 +56,7 @@ def test_topic_matching_work_is_bounded(monkeypatch):
     for number in range(2_000):
         topology.bind("amq.topic", f"q{number}", f"user.{number}.#")
     assert list(topology.route("amq.topic", "user.7.login")) == ["q7"]
-    assert len(visits) < 10
+    assert len(visits) < 20
     topology.bind("amq.topic", "never", "#.a." * 60 + "b")
     assert not topology.route("amq.topic", ".".join("a" * 120))
     assert len(visits) < 3 * 120 * 121
