@@ -54,7 +54,7 @@ class ExchangePublisher:
         self._metadata = metadata
         self._tasks = tasks
         self._limits = limits
-        self._accumulators = Accumulators(forwarder, limits.max_batch_bytes)
+        self._accumulators = Accumulators(forwarder, metadata.catalogue, limits.max_batch_bytes)
         self._valid_headers: dict[bytes, bytes] = {}
         self.held: dict[str, list[tuple[Deferred, int, Promise[int]]]] = {}
         """By client, the messages that wait for the catalogue to catch up, with their sizes."""
@@ -188,7 +188,7 @@ def _total(copies: list[Promise[int]]) -> Promise[int]:
                 message = (
                     f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
                 )
-                promise.reject(OutcomeUnknown(message, copies=stored))
+                promise.reject(OutcomeUnknown(message, stored=stored))
             else:
                 promise.reject(error)
 

@@ -1,11 +1,12 @@
 """Parse delivery options from a batch's `plait.*` headers, and resolve them to record attributes.
 
 The leader does this once, before it stores the batch. Records are parsed only if the decompressed batch contains
-the header prefix.
+the name of an option.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
@@ -14,7 +15,7 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.batch import BatchHeader, as_bytes, decompress_body, header_runs, read_headers
-from plait.wire.delivery import PREFIX, Delivery, read_delivery
+from plait.wire.delivery import GROUP, ONCE, PREFIX, PRIORITY, Delivery, read_delivery
 from plait.wire.errors import BadRequest
 from replication.runtime.environment import Buffer
 
@@ -28,6 +29,7 @@ class OptionRun(NamedTuple):
 
 
 NO_OPTIONS = Delivery()
+_OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY}))).encode())
 
 INLINE_PARSE_RECORDS = 250
 """Maximum records whose delivery options are parsed on the event loop."""
@@ -49,7 +51,12 @@ def option_runs_of(
 
 def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
     """Return True if a batch is uncompressed and a quick search shows that it has no delivery options."""
-    return len(batch) <= INLINE_BYTES_MAX and header.compression == "none" and PREFIX not in as_bytes(batch)
+    return len(batch) <= INLINE_BYTES_MAX and header.compression == "none" and not _names_option(as_bytes(batch))
+
+
+def _names_option(data: bytes) -> bool:
+    """The second search spares parsing for other broker headers, such as a routed message's exchange."""
+    return PREFIX in data and _OPTION_NAME.search(data) is not None
 
 
 def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) -> list[OptionRun] | None:
@@ -58,7 +65,7 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
     """
     body = as_bytes(decompress_body(batch, header, max_decoded_bytes))
-    if PREFIX not in body:
+    if not _names_option(body):
         return []
     if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
         return None

@@ -10,6 +10,8 @@ from collections import deque
 from functools import partial
 from typing import Any
 
+from cluster.catalogue.cluster_settings import limits_of
+from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from node.partition.publish import PUBLISH_WAIT_MS, Published
 from node.routing.publish_forwarder import NS_PER_MS, PublishForwarder
@@ -46,6 +48,9 @@ class Accumulator(Actor):
     def __init__(self, owner: Accumulators, topic: Topic, partition: int) -> None:
         super().__init__(owner.forwarder.host, f"accumulator/{topic.name}/{partition}")
         self.topic = topic
+        self._version = -1  # of the catalogue when the limits were computed
+        self._records_max = self._bytes_max = 0
+        self._blocks = False
         self._owner = owner
         self._group = topic.groups[partition]
         self._partition_name = f"{topic.name}/{partition}"
@@ -84,6 +89,8 @@ class Accumulator(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Send the next batch."""
+        if self._version != self._owner.catalogue.version:
+            self._update_limits()
         copies = self._parts.pop() if self._parts else self._take()
         builder = BatchBuilder(self.host.clock.wall_ms())
         append, timestamp_ms = builder.append, builder.base_timestamp_ms
@@ -91,26 +98,25 @@ class Accumulator(Actor):
             append(copy.body, copy.key, copy.headers, timestamp_ms)
         batch = builder.build()
         # A batch must not wait for room in a blocking queue that has room for a part of it.
-        probes = len(copies) > 1 and getattr(self.topic.settings, "overflow", "") == "block"
+        probes = len(copies) > 1 and self._blocks
         client, wait_ms = f"accumulator/{self._group}", 0 if probes else PUBLISH_WAIT_MS
         forwarder = self._owner.forwarder
         sent = forwarder.publish(self._group, self._partition_name, batch, read_header(batch), client, wait_ms)
         sent.then(partial(self._on_result, copies, probes))
 
-    def _batch_limits(self) -> tuple[int, int]:
-        """Return the maximum (records, bytes). Admission would let a larger batch overshoot a limit."""
-        settings = self.topic.settings
-        records = [BATCH_RECORDS, getattr(settings, "max_backlog_records", None)]
-        size_bytes = [self._owner.batch_bytes, getattr(settings, "max_backlog_bytes", None)]
-        if settings.max_publish_records_per_s:
-            records.append(settings.max_publish_records_per_s // RATE_BATCHES_PER_S + 1)
-        if settings.max_publish_bytes_per_s:
-            size_bytes.append(settings.max_publish_bytes_per_s // RATE_BATCHES_PER_S + 1)
-        return min(filter(None, records)), min(filter(None, size_bytes))
+    def _update_limits(self) -> None:
+        """Keep batches within the partition's limits, since admission would let a larger batch overshoot them."""
+        catalogue = self._owner.catalogue
+        self._version = catalogue.version
+        self.topic = catalogue.topic_by_id(self.topic.topic_id) or self.topic
+        limits = limits_of(self.topic.settings, catalogue.settings)
+        self._records_max = _least(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
+        self._bytes_max = _least(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
+        self._blocks = limits.overflow == "block"
 
     def _take(self) -> list[Copy]:
         """Take the next batch. If not everything fits, take one message from each client in turn."""
-        records_max, bytes_max = self._batch_limits()
+        records_max, bytes_max = self._records_max, self._bytes_max
         waiting, count = self._waiting, self._waiting_count
         if count <= records_max and self._waiting_bytes + count * RECORD_OVERHEAD_BYTES <= bytes_max:
             copies = [copy for queue in waiting.values() for copy in queue]
@@ -168,6 +174,10 @@ class Accumulator(Actor):
         return doomed
 
 
+def _least(per_batch: int, backlog: int | None, per_s: int | None) -> int:
+    return min(per_batch, backlog or per_batch, per_s // RATE_BATCHES_PER_S + 1 if per_s else per_batch)
+
+
 def _part_may_fit(error: Exception, probed: bool) -> bool:
     """Return whether a batch was certainly not stored, for a reason that may not apply to all its records."""
     if isinstance(error, Overloaded):
@@ -178,7 +188,8 @@ def _part_may_fit(error: Exception, probed: bool) -> bool:
 class Accumulators:
     """This node's accumulators, by Raft group."""
 
-    def __init__(self, forwarder: PublishForwarder, max_batch_bytes: int) -> None:
+    def __init__(self, forwarder: PublishForwarder, catalogue: Catalogue, max_batch_bytes: int) -> None:
+        self.catalogue = catalogue
         self.forwarder = forwarder
         self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
         self._by_group: dict[int, Accumulator] = {}
@@ -193,5 +204,4 @@ class Accumulators:
                 self._by_group = {each: kept for each, kept in self._by_group.items() if not is_deleted(each)}
                 self._sweep_at = 2 * len(self._by_group) + 64
             accumulator = self._by_group[group] = Accumulator(self, topic, partition)
-        accumulator.topic = topic
         return accumulator
