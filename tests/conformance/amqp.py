@@ -1,0 +1,78 @@
+"""The AMQP 0-9-1 suites, and brokers on the ports that they expect."""
+
+from __future__ import annotations
+
+import sys
+
+from tests.compare import brokers, install
+from tests.compare.processes import Processes
+from tests.conformance.sources import Source
+from tests.conformance.suite import Suite
+from tests.integration.secured import Authority, tls_flags
+
+PEER = f"RabbitMQ {install.RABBITMQ_VERSION}"
+PLAIN, TLS = "127.0.0.1:5672", "127.0.0.1:5671"
+REQUIREMENTS = (
+    "aio-pika==10.2.1",
+    "aiormq==7.2.4",
+    "amqp==5.4.2",
+    "kombu==5.7.0",
+    "aiomisc==18.0.40",
+    "aiomisc-pytest==2.0.0",
+    "gevent==26.9.0",
+    "pytest==9.2.0",
+    "pytest-timeout==2.4.0",
+    "shortuuid==1.0.13",
+    "tornado==6.6.2",
+)
+NO_AIOMISC = ("-p", "no:aiomisc")
+
+SUITES = {
+    # pika's package on PyPI has no tests.
+    "pika": Suite(
+        Source("Debian", "python-pika", "1.3.2-1"),
+        (
+            *NO_AIOMISC,
+            "tests/acceptance/async_adapter_tests.py",
+            "tests/acceptance/blocking_adapter_test.py",
+        ),
+    ),
+    # The package lacks the certificates for its TLS tests.
+    "py-amqp": Suite(Source("PyPI", "amqp", "5.4.2"), (*NO_AIOMISC, "t/integration/test_rmq.py"), ("tls",)),
+    "kombu": Suite(Source("PyPI", "kombu", "5.7.0"), (*NO_AIOMISC, "t/integration/test_py_amqp.py")),
+    # Excluded: tests that restart a container, and hundreds of timing variants of one reconnection test.
+    "aio-pika": Suite(
+        Source("PyPI", "aio-pika", "10.2.1"),
+        ("tests",),
+        ("stop_app", "kill", "stair"),
+        (("tests/docker_client.py", "aio_pika_docker.py"),),
+    ),
+    # Later packages on npm have no tests.
+    "amqplib": Suite(
+        Source("npm", "amqplib", "2.1.0", ("claire@0.4.1",)),
+        ("test/callback_api.test.js", "test/channel_api.test.js", "test/connect.test.js"),
+    ),
+}
+
+
+def install_peer() -> None:
+    install.rabbitmq()
+
+
+def start_peer(processes: Processes) -> None:
+    certificate = Authority(processes.folder, "ca").issue("server")
+    _, cert, _, key = tls_flags(certificate)
+    settings = f"listeners.tcp.default = {PLAIN}\nlisteners.ssl.default = {TLS}\n"
+    settings += f"ssl_options.certfile = {cert}\nssl_options.keyfile = {key}\n"
+    brokers.rabbitmq(processes, 1, settings)
+    brokers.wait_for_ports(processes, [5672, 5671])
+
+
+def start_plait(processes: Processes) -> None:
+    """A node has one AMQP listener, so a second node serves the TLS tests."""
+    certificate = Authority(processes.folder, "ca").issue("server")
+    for name, flags in {"plain": ["--amqp", PLAIN], "tls": ["--amqp", TLS, *tls_flags(certificate)]}.items():
+        ready = processes.folder / f"{name}.json"
+        flags += ["--native", "127.0.0.1:0", "--data", processes.folder / name, "--ready-file", ready]
+        processes.spawn(sys.executable, "-m", "plait", "serve", *flags, cwd=install.ROOT)
+        processes.wait_until(ready.exists, "the ready file")
