@@ -53,7 +53,7 @@ class Box:
         self.disk = disk
         self.node_id = 0
         """0 until an id is assigned."""
-        self.native, self.peer, self.http = (f"127.0.0.1:{port}" for port in free_ports(3))
+        self.native, self.peer, self.http, self.amqp = (f"127.0.0.1:{port}" for port in free_ports(4))
         self.proxy = ""
         """The advertised peer address. See Wires."""
         self.busy = False

@@ -78,7 +78,7 @@ class Fleet:
 
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
-        return [*self._flags, "--http", box.http]
+        return [*self._flags, "--http", box.http, "--amqp", box.amqp]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""

@@ -72,6 +72,8 @@ class Judge:
                 self._told = f"{error.code}: {error.message}"
                 self._events.note("judge", self._stage, self._told)
                 await trio.sleep(POLL_S)
+        self._stage = "AMQP:"
+        await world.amqp.check(self._tell)
         world.emptied.set()
         self._stage = "clients do not leave"
         for machine in world.machines:
@@ -121,6 +123,7 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.queue.name)
             await client.delete(world.wishes.name)
             await client.delete(world.wishes.dead_name)
+            await client.delete(world.amqp.name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)
 
