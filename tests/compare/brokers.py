@@ -33,16 +33,17 @@ class Cluster:
 def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
-    ports = free_ports(3 * nodes)
-    native, peer, http = ([f"127.0.0.1:{port}" for port in ports[n::3]] for n in range(3))
+    ports = free_ports(4 * nodes)
+    native, peer, http, amqp = ([f"127.0.0.1:{port}" for port in ports[n::4]] for n in range(4))
     ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
     for n in range(nodes):
         flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
+        flags += ["--amqp", amqp[n]]
         if nodes > 1:
             flags += ["--initial", ",".join(peer)]
         processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)
     processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
-    return Cluster(processes, nodes, {"native": ports[0]}, connect=connect)
+    return Cluster(processes, nodes, {"native": ports[0], "amqp": ports[3]}, connect=connect)
 
 
 def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
@@ -54,7 +55,7 @@ def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
     return [*flags, "--admin-password-file", folder / "password"], connect
 
 
-def rabbitmq(processes: Processes, nodes: int) -> Cluster:
+def rabbitmq(processes: Processes, nodes: int, extra_settings: str = "") -> Cluster:
     prefix = install.rabbitmq()
     epmd_port, *ports = free_ports(1 + 2 * nodes)
     amqp, distribution = ports[:nodes], ports[nodes:]
@@ -74,10 +75,10 @@ def rabbitmq(processes: Processes, nodes: int) -> Cluster:
     processes.wait_until(lambda: _accepts(epmd_port), "epmd")
     for environment in environments:
         with open(environment["RABBITMQ_CONFIG_FILE"], "a") as settings:
-            settings.write(members)
+            settings.write(members + extra_settings)
         path = {"PATH": f"{prefix}/bin:{os.environ['PATH']}"}
         processes.spawn(prefix / "lib/rabbitmq/sbin/rabbitmq-server", variables=environment | path)
-    _wait_for_ports(processes, amqp)
+    wait_for_ports(processes, amqp)
 
     def has_replicas(queues: int) -> bool:
         # Each replica has a directory whose name starts with the virtual host: "/" is 2F.
@@ -107,11 +108,11 @@ def kafka(processes: Processes, nodes: int) -> Cluster:
         install.run(*java, "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
     for file in files:
         processes.spawn(*java, "kafka.Kafka", file)
-    _wait_for_ports(processes, clients)
+    wait_for_ports(processes, clients)
     return Cluster(processes, nodes, {"kafka": clients[0]})
 
 
-def _wait_for_ports(processes: Processes, ports: list[int]) -> None:
+def wait_for_ports(processes: Processes, ports: list[int]) -> None:
     for port in ports:
         processes.wait_until(lambda port=port: _accepts(port), f"port {port}")
 

@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PYTHON_VERSION = "3.14"
 RABBITMQ_VERSION = "4.2.5"
 KAFKA_VERSION = "4.3.1"
-CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2")
+CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
 NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
 """Git pathspecs of files that cannot change the wheel."""
 

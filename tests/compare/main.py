@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 import os
+import resource
 import signal
 import sys
 import tempfile
@@ -23,6 +24,8 @@ SETTLE_S = 2.0
 """Wait between startup and reading the idle memory."""
 WARM_UP_TOPIC_S = 10.0
 """The JVM warm-up replaces its topic this often, to bound disk usage."""
+OPEN_FILES = 65_536
+"""The limit that brokers and clients inherit, for the idle connections."""
 VARIABLES = """variables:
   PLAIT_COMPARE_CACHE    directory for peers, wheels and environments (default: ~/.cache/plait-compare)
   PLAIT_COMPARE_PYTHON   interpreter for Plait and all clients (default: installed from conda-forge)"""
@@ -80,14 +83,12 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
             for _ in range(topics):
                 with running_load(python, theirs, peer.protocol, WORKLOADS[peer.workloads[0]]) as load:
                     load.round(options.jvm_warm_up_s / topics)
-        sides = [(theirs, peer.protocol), *((ours, protocol) for protocol in peer.plait_protocols)]
         rows = []
         for workload in (WORKLOADS[name] for name in peer.workloads if name in options.workloads):
-            baseline, *results = measure(python, sides, workload, options.rounds, options.round_s)
-            for protocol, result in zip(peer.plait_protocols, results, strict=True):
-                title = workload.title if protocol == "native" else f"{workload.title} ({protocol})"
-                rows.append(table.workload_row(title, nodes, result, baseline))
-                print(rows[-1], file=sys.stderr)
+            sides = [(theirs, peer.protocol), (ours, peer.protocol if workload.same_client else "native")]
+            baseline, result = measure(python, sides, workload, options.rounds, options.round_s)
+            rows.append(table.workload_row(workload.title, nodes, result, baseline))
+            print(rows[-1], file=sys.stderr)
     return rows, table.startup_row(peer.title, nodes, our_startup, their_startup)
 
 
@@ -101,7 +102,7 @@ def compare_secure(python: Path, nodes: int, options: argparse.Namespace) -> lis
         started(start, nodes, Path(folder, "plain")) as (plain, _),
     ):
         sides = [(secure, "native"), (plain, "native")]
-        for workload in (WORKLOADS[name] for name in options.workloads):
+        for workload in (WORKLOADS[name] for name in options.workloads if not WORKLOADS[name].same_client):
             results = measure(python, sides, workload, options.rounds, options.round_s)
             rows.append(table.workload_row(workload.title, nodes, *results))
             print(rows[-1], file=sys.stderr)
@@ -119,6 +120,8 @@ def describe_setup(python: Path, wheel: Path, options: argparse.Namespace) -> st
 
 def main() -> None:
     options = parse_options()
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most_files, OPEN_FILES), most_files))
     base_python = install.base_python()
     wheel = options.wheel.resolve() if options.wheel else install.wheel(base_python)
     python = install.venv(base_python, wheel)

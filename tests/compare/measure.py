@@ -19,11 +19,11 @@ from tests.compare.processes import TIMEOUT_S, Processes
 
 @dataclass(frozen=True)
 class Result:
-    rate: float
-    """Messages per second."""
+    rate: float | None
+    """Messages per second, or None if the workload sends none."""
     p50_s: float | None
     p99_s: float | None
-    cpu_s: float
+    cpu_s: float | None
     """Per message, summed over all nodes."""
     memory_bytes: float
     """Per node."""
@@ -42,11 +42,12 @@ class Load:
         print(duration_s, file=self._process.stdin, flush=True)
         reply = self._reply(duration_s + TIMEOUT_S)
         cpu_s = brokers.cpu_s() - before_s
+        count = reply["count"]
         return Result(
-            reply["count"] / reply["elapsed_s"],
+            count / reply["elapsed_s"] if count else None,
             reply.get("p50_s"),
             reply.get("p99_s"),
-            cpu_s / reply["count"],
+            cpu_s / count if count else None,
             brokers.memory_bytes() / self._cluster.nodes,
         )
 
@@ -72,7 +73,7 @@ def running_load(python: Path, cluster: Cluster, protocol: str, workload: Worklo
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         process = processes.spawn(python, "-m", "load", argument, cwd=Path(__file__).parent, **pipes)
         load = Load(cluster, processes, process)
-        queues = workload.options.get("queues", 1)
+        queues = 0 if workload.kind == "idle" else workload.options.get("queues", 1)
         cluster.processes.wait_until(lambda: cluster.has_replicas(queues), f"{queues} replicas on every node")
         yield load
         load.finish()

@@ -1,4 +1,4 @@
-"""What is compared. For a gateway, add its port in `brokers.plait` and its protocol to `plait_protocols`."""
+"""What is compared. For a gateway, add its port in `brokers.plait` and workloads with `same_client`."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ class Workload:
     kind: str
     """A function in `load/workloads.py`, called with `options`."""
     options: dict[str, int]
+    same_client: bool = False
+    """Plait is measured through the peer's protocol instead of its own."""
 
 
 @dataclass(frozen=True)
@@ -24,13 +26,16 @@ class Peer:
     workloads: tuple[str, ...]
     protocol: str
     """Selects a port of the cluster and a `load/*_client.py` module."""
-    plait_protocols: tuple[str, ...] = ("native",)
-    """Each gives one row per workload."""
     on_jvm: bool = False
 
 
 def _publish(title: str, connections: int, queues: int) -> Workload:
     return Workload(title, "publish", {"size_bytes": 100, "connections": connections, "queues": queues})
+
+
+def _window(in_flight: int) -> Workload:
+    options = {"size_bytes": 100, "in_flight": in_flight}
+    return Workload(f"AMQP, confirm and ack, {in_flight} in flight", "window", options, same_client=True)
 
 
 WORKLOADS = {
@@ -40,13 +45,19 @@ WORKLOADS = {
     "ack": Workload(
         "Publish, deliver and ack", "deliver", {"size_bytes": 100, "connections": 50, "consumers": 10}
     ),
+    "amqp-1": _window(1),
+    "amqp-500": _window(500),
     "batched-100": Workload("Batched, 100 B", "batched", {"size_bytes": 100}),
     "batched-1k": Workload("Batched, 1 KB", "batched", {"size_bytes": 1000}),
+    "amqp-idle": Workload("AMQP, 5,000 idle connections", "idle", {"connections": 5000}, same_client=True),
 }
 
 PEERS = {
     "rabbitmq": Peer(
-        f"RabbitMQ {install.RABBITMQ_VERSION}", brokers.rabbitmq, ("single", "shared", "spread", "ack"), "amqp"
+        f"RabbitMQ {install.RABBITMQ_VERSION}",
+        brokers.rabbitmq,
+        ("single", "shared", "spread", "ack", "amqp-1", "amqp-500", "amqp-idle"),
+        "amqp",
     ),
     "kafka": Peer(
         f"Kafka {install.KAFKA_VERSION}", brokers.kafka, ("batched-100", "batched-1k"), "kafka", on_jvm=True

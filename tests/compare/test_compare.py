@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,19 @@ def test_workload_runs_on_plait(cluster, name):
         assert result.p50_s is None
     else:
         assert 0 < result.p50_s <= result.p99_s
+
+
+@pytest.mark.parametrize("name", ["amqp-1", "amqp-500"])
+def test_amqp_workload_runs_on_plait(cluster, name):
+    (result,) = measure(PYTHON, [(cluster, "amqp")], WORKLOADS[name], rounds=1, round_s=0.1)
+    assert min(result.rate, result.cpu_s, result.p50_s) > 0
+
+
+def test_idle_workload_reports_only_memory(cluster):
+    workload = replace(WORKLOADS["amqp-idle"], options={"connections": 100})
+    (result,) = measure(PYTHON, [(cluster, "amqp")], workload, rounds=1, round_s=0.1)
+    assert result.memory_bytes > 0
+    assert table.workload_row("Idle", 3, result, result).startswith("| Idle | 3 | - | - | - | - | - | - | ")
 
 
 def test_cpu_time_includes_grandchildren(tmp_path):

@@ -1,8 +1,10 @@
-"""aio-pika, with quorum queues, persistent messages and publisher confirms."""
+"""aio-pika and pika, with quorum queues, persistent messages and publisher confirms."""
 
 from __future__ import annotations
 
 import aio_pika
+
+from .amqp_pipeline import Pipeline, open_channel
 
 
 class Client:
@@ -23,6 +25,13 @@ class Client:
         queue = await self._queue(name)
         await queue.channel.set_qos(prefetch_count=prefetch)
         await queue.consume(on_message)
+
+    async def pipeline(self, name, prefetch):
+        await self._queue(name)
+        return Pipeline(await open_channel(self._port), await open_channel(self._port), name, prefetch)
+
+    async def open_idle(self):
+        await open_channel(self._port)
 
     async def delete_all(self):
         for queue in self._created.values():

@@ -14,6 +14,7 @@ from time import perf_counter
 PREFETCH = 20
 TIMESTAMP = struct.Struct("d")
 PARTITIONS = 6
+CONNECTS_AT_ONCE = 50
 
 
 async def publish(client, name, *, size_bytes, connections, queues):
@@ -59,6 +60,53 @@ async def deliver(client, name, *, size_bytes, connections, consumers):
 
     for _ in range(consumers):
         await client.consume(name, PREFETCH, on_acked)
+    return run
+
+
+async def window(client, name, *, size_bytes, in_flight):
+    """One connection publishes and another acks. A message is in flight until it is confirmed and acked."""
+    pipeline = await client.pipeline(name, prefetch=in_flight)
+    padding = os.urandom(size_bytes - TIMESTAMP.size)
+
+    async def run(until_s):
+        latencies, drained = [], asyncio.Event()
+        sent = confirmed = 0
+
+        def refill():
+            nonlocal sent
+            finished = min(confirmed, len(latencies))
+            while sent - finished < in_flight and (now_s := perf_counter()) < until_s:
+                pipeline.publish(TIMESTAMP.pack(now_s) + padding)
+                sent += 1
+            if finished == sent:
+                drained.set()
+
+        def on_confirmed(count):
+            nonlocal confirmed
+            confirmed += count
+            refill()
+
+        def on_acked(body):
+            latencies.append(perf_counter() - TIMESTAMP.unpack_from(body)[0])
+            refill()
+
+        pipeline.on_confirmed, pipeline.on_acked = on_confirmed, on_acked
+        refill()
+        await drained.wait()
+        return len(latencies), latencies
+
+    return run
+
+
+async def idle(client, name, *, connections):
+    """Hold connections that have one channel each and send nothing. Only the memory is of interest."""
+    for _ in range(connections // CONNECTS_AT_ONCE):
+        await asyncio.gather(*(client.open_idle() for _ in range(CONNECTS_AT_ONCE)))
+
+    async def run(until_s):
+        await asyncio.sleep(until_s - perf_counter())
+        return 0, []
+
     return run
 
 
