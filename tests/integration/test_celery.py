@@ -1,0 +1,117 @@
+"""A Celery worker process and its producer, on one node and through leader kills on three."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+import plait.blocking
+from plait.bench.harness.broker_process import BrokerProcess
+from tests.chaos.boxes import free_ports
+from tests.integration import celery_app
+
+TIMEOUT_S = 90
+
+
+class Shop:
+    """The application's producer side, and control of its worker."""
+
+    def __init__(self, folder: Path, urls: str, queue_type: str) -> None:
+        self._done, self._log = folder / "done", folder / "worker.log"
+        self._done.touch()
+        self._arguments = (urls, queue_type, str(self._done))
+        self.app = celery_app.create_app(*self._arguments)
+
+    @contextmanager
+    def worker(self):
+        with self._log.open("w") as log:
+            command = [sys.executable, "-P", celery_app.__file__, *self._arguments]
+            process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+        try:
+            self.wait_until(lambda: " ready." in self._log.read_text())
+            yield
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+            self.app.close()
+
+    def send(self, label, retries=0, **options):
+        not_before_s = time.time() + options.get("countdown", 0) / 2  # delays in the broker are whole seconds
+        self.app.tasks["record"].apply_async((label, retries, not_before_s), **options)
+        return label
+
+    def done(self):
+        return self._done.read_text().splitlines()
+
+    def wait_until(self, condition):
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while not condition():
+            assert time.monotonic() < deadline_s, f"done: {self.done()}\n{self._log.read_text()[-4000:]}"
+            time.sleep(0.02)
+
+    def assert_inspect_works(self):
+        inspect = self.app.control.inspect(["worker@test"], timeout=5)
+        self.wait_until(lambda: inspect.ping() == {"worker@test": {"ok": "pong"}})
+        assert inspect.registered() == {"worker@test": ["add", "record"]}
+
+
+def test_priorities_retries_countdown_results_and_inspect(plait_broker, tmp_path):
+    shop = Shop(tmp_path, plait_broker.amqp_url, "classic")
+    for priority in (1, 9, 5):
+        shop.send(f"priority {priority}", priority=priority)
+    with shop.worker():
+        shop.wait_until(lambda: len(shop.done()) == 3)
+        assert shop.done() == ["priority 9", "priority 5", "priority 1"]
+        labels = {shop.send("retried", retries=2), shop.send("delayed", countdown=0.5)}
+        shop.wait_until(lambda: len(shop.done()) == 5)
+        assert set(shop.done()[3:]) == labels
+        assert shop.app.tasks["add"].delay(2, 3).get(TIMEOUT_S) == 5
+        shop.assert_inspect_works()
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("queue_type", celery_app.QUEUE_ARGUMENTS)
+def test_leader_kills_lose_no_task(tmp_path, queue_type):
+    ports = [f"127.0.0.1:{port}" for port in free_ports(6)]
+    peers, amqp = ports[:3], ports[3:]
+    with ExitStack() as stack:
+        nodes = []
+        for n in range(3):
+            (tmp_path / str(n)).mkdir()
+            flags = ["--peer", peers[n], "--initial", ",".join(peers), "--amqp", amqp[n]]
+            nodes.append(BrokerProcess(tmp_path / str(n), flags))
+            stack.callback(nodes[n].kill)
+            nodes[n].launch()
+        for node in nodes:
+            node.wait_ready()
+        shop = Shop(tmp_path, ";".join(f"amqp://{address}//" for address in amqp), queue_type)
+        stack.enter_context(shop.worker())
+        sent = []
+
+        def send_some():
+            for n in range(len(sent), len(sent) + 30):
+                options = {"countdown": 3} if n % 5 == 0 else {}
+                sent.append(shop.send(f"task {n}", retries=n % 3, priority=n % 10, **options))
+
+        def leader():
+            with plait.blocking.connect([node.address for node in nodes]) as client:
+                return nodes[client.describe(celery_app.QUEUE).details["partitions_detail"][0]["leader"] - 1]
+
+        # The clients connect to the first node, so killing it also breaks their connections.
+        for choose in (leader, lambda: nodes[0], leader):
+            send_some()
+            victim = choose()
+            assert set(sent) - set(shop.done()), "no task was pending at the kill"
+            victim.kill()
+            send_some()
+            victim.start()
+        shop.wait_until(lambda: set(shop.done()) >= set(sent))
+        assert set(shop.done()) == set(sent)
+        shop.assert_inspect_works()
