@@ -2,6 +2,7 @@
 #
 #   docker build -t plait .
 #   docker run -p 127.0.0.1:4150:4150 -v plait:/data plait --insecure
+#   docker run -p 127.0.0.1:5672:5672 -v plait:/data plait --insecure --amqp 0.0.0.0:5672
 #
 # The broker listens on all container addresses, which requires TLS and users (docs/operations/security.md) or
 # --insecure on a trusted network. See docker-compose.yml for a three-node cluster.
@@ -45,8 +46,8 @@ ENV PATH=/opt/plait/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# clients, other nodes, health and metrics
-EXPOSE 4150 4151 4152
+# clients, other nodes, health and metrics, AMQP clients
+EXPOSE 4150 4151 4152 5672
 HEALTHCHECK --interval=5s --timeout=4s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:4152/healthz', timeout=3)"]
 ENTRYPOINT ["plait", "serve"]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -50,10 +51,11 @@ sys.exit(main())
 class BrokerProcess:
     """The broker subprocess shared by a test session."""
 
-    def __init__(self, process: subprocess.Popen[bytes], address: str, log: Path) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], address: str, log: Path, amqp: str = "") -> None:
         self.process = process
         self.address = address
         """The native protocol's address, as "host:port"."""
+        self.amqp_address = amqp
         self._log = log
 
     def assert_runs(self) -> None:
@@ -65,11 +67,19 @@ class BrokerProcess:
 class PlaitBroker:
     """The value of the `plait_broker` fixture: a broker address and an empty namespace."""
 
-    def __init__(self, address: str, namespace: str) -> None:
+    def __init__(self, address: str, namespace: str, amqp: str = "") -> None:
         self.address = address
         """The native protocol's address, as "host:port"."""
         self.namespace = namespace
         """This test's private namespace. Its topics and queues are deleted after the test."""
+        self._amqp_address = amqp
+
+    @cached_property
+    def amqp_url(self) -> str:
+        """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
+        with self.connect_blocking() as client:
+            client.create_namespace(self.namespace, adopt=True)
+        return f"amqp://guest:guest@{self._amqp_address}/{self.namespace}"
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""
@@ -110,7 +120,7 @@ def plait_broker(plait_broker_process: BrokerProcess) -> Iterator[PlaitBroker]:
     """A running broker with an empty namespace for this test."""
     plait_broker_process.assert_runs()
     namespace = f"test-{os.urandom(6).hex()}"
-    yield PlaitBroker(plait_broker_process.address, namespace)
+    yield PlaitBroker(plait_broker_process.address, namespace, plait_broker_process.amqp_address)
     plait_broker_process.assert_runs()
     _clean_up(plait_broker_process.address, namespace)
 
@@ -126,6 +136,7 @@ def _start(folder: Path) -> BrokerProcess:
     home = os.path.dirname(os.path.dirname(os.path.abspath(plait.__file__)))
     path = os.pathsep.join(part for part in (home, os.environ.get("PYTHONPATH", "")) if part)
     options = ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready)]
+    options += ["--amqp", "127.0.0.1:0"]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *options],
@@ -141,7 +152,8 @@ def _start(folder: Path) -> BrokerProcess:
             code = process.wait()
             raise RuntimeError(f"the broker for the tests did not start (code {code}):\n{_tail(log)}")
         time.sleep(READY_POLL_S)
-    return BrokerProcess(process, json.loads(ready.read_text())["native"], log)
+    addresses = json.loads(ready.read_text())
+    return BrokerProcess(process, addresses["native"], log, addresses["amqp"])
 
 
 def _environment() -> dict[str, str]:

@@ -2,6 +2,7 @@
 #
 # First set the image name below and the cluster secret in secret.yaml.
 # Clients connect to plait:4150 and discover the nodes as plait-N.plait-nodes.NAMESPACE.svc:4150.
+# RabbitMQ clients connect to plait:5672.
 # Any pod can connect without authentication (--insecure). Only Plait's own pods can reach the peer port.
 ---
 apiVersion: v1
@@ -29,6 +30,7 @@ spec:
   selector: {app.kubernetes.io/name: plait}
   ports:
     - {name: native, port: 4150, targetPort: native}
+    - {name: amqp, port: 5672, targetPort: amqp}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -53,6 +55,7 @@ spec:
   ingress:
     - ports:
         - {protocol: TCP, port: native}
+        - {protocol: TCP, port: amqp}
         - {protocol: TCP, port: http}
     - from:
         - podSelector:
@@ -105,6 +108,7 @@ spec:
             - --advertise-native=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:4150
             - --peer=0.0.0.0:4151
             - --advertise-peer=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:4151
+            - --amqp=0.0.0.0:5672
             - --http=0.0.0.0:4152
             # These three bootstrap the cluster; additional replicas join it
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
@@ -120,6 +124,7 @@ spec:
                 fieldRef: {fieldPath: metadata.namespace}
           ports:
             - {name: native, containerPort: 4150}
+            - {name: amqp, containerPort: 5672}
             - {name: peer, containerPort: 4151}
             - {name: http, containerPort: 4152}
           startupProbe:

@@ -55,8 +55,10 @@ def test_each_node_is_an_initial_member_at_its_advertised_address(number: int, n
     assert found.initial == {at: (f"node{at}", 4151) for at in (1, 2, 3)}
     assert found.native_advertised == ("127.0.0.1", 4050 + 100 * number)
     assert COMPOSE["services"][node]["ports"] == [
-        f"127.0.0.1:${{NODE{number}_PORT:-{found.native_advertised[1]}}}:${{NODE{number}_PORT:-{found.native[1]}}}"
+        f"127.0.0.1:${{NODE{number}_PORT:-{found.native_advertised[1]}}}:${{NODE{number}_PORT:-{found.native[1]}}}",
+        f"127.0.0.1:${{NODE{number}_AMQP_PORT:-{5572 + 100 * number}}}:5672",
     ]
+    assert variables(node)["PLAIT_AMQP"] == "0.0.0.0:5672"
     assert found.http == ("0.0.0.0", 4152)
     assert found.peer == ("0.0.0.0", 4151)
     assert variables(node)["PLAIT_SERVER"] == f"127.0.0.1:{found.native[1]}"
