@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -72,14 +71,8 @@ class PlaitBroker:
         """The native protocol's address, as "host:port"."""
         self.namespace = namespace
         """This test's private namespace. Its topics and queues are deleted after the test."""
-        self._amqp_address = amqp
-
-    @cached_property
-    def amqp_url(self) -> str:
+        self.amqp_url = f"amqp://guest:guest@{amqp}/{namespace}"
         """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
-        with self.connect_blocking() as client:
-            client.create_namespace(self.namespace, adopt=True)
-        return f"amqp://guest:guest@{self._amqp_address}/{self.namespace}"
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""

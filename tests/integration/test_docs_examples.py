@@ -48,6 +48,7 @@ def test_example_runs(source: str, plait_broker: PlaitBroker, tmp_path: Path) ->
 def run_as_program(source: str, broker: PlaitBroker) -> None:
     """Run a block against the test broker. It may use top-level await or define main()."""
     source = source.replace('"127.0.0.1:4150"', f'"{broker.address}", namespace="{broker.namespace}"')
+    source = source.replace("amqp://guest:guest@127.0.0.1:5672/", broker.amqp_url)
     code = compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
     names: dict[str, Any] = {"__name__": "example"}
     if code.co_flags & inspect.CO_COROUTINE:
