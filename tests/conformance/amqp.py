@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import secrets
 import sys
 
+import plait.blocking
 from tests.compare import brokers, install
 from tests.compare.processes import Processes
 from tests.conformance.sources import Source
@@ -70,9 +73,21 @@ def start_peer(processes: Processes) -> None:
 
 def start_plait(processes: Processes) -> None:
     """A node has one AMQP listener, so a second node serves the TLS tests."""
-    certificate = Authority(processes.folder, "ca").issue("server")
-    for name, flags in {"plain": ["--amqp", PLAIN], "tls": ["--amqp", TLS, *tls_flags(certificate)]}.items():
-        ready = processes.folder / f"{name}.json"
-        flags += ["--native", "127.0.0.1:0", "--data", processes.folder / name, "--ready-file", ready]
-        processes.spawn(sys.executable, "-m", "plait", "serve", *flags, cwd=install.ROOT)
-        processes.wait_until(ready.exists, "the ready file")
+    authority = Authority(processes.folder, "ca")
+    _start_node(processes, "plain", ["--amqp", PLAIN], "plait")
+    flags = ["--amqp", TLS, *tls_flags(authority.issue("server"))]
+    _start_node(processes, "tls", flags, "plaits", tls_ca=authority.file)
+
+
+def _start_node(processes: Processes, name: str, flags: list[object], scheme: str, **options: str) -> None:
+    """Start a node with the user of a new RabbitMQ: guest, who may use the virtual host "/"."""
+    ready, password_file = processes.folder / f"{name}.json", processes.folder / f"{name}-password"
+    password_file.write_text(password := secrets.token_hex())
+    flags += ["--native", "127.0.0.1:0", "--data", processes.folder / name, "--ready-file", ready]
+    flags += ["--admin-password-file", password_file]
+    processes.spawn(sys.executable, "-m", "plait", "serve", *flags, cwd=install.ROOT)
+    processes.wait_until(ready.exists, "the ready file")
+    address = json.loads(ready.read_text())["native"]
+    with plait.blocking.connect(f"{scheme}://admin:{password}@{address}", **options) as client:
+        client.create_user("guest", "guest")
+        client.grant("guest", read=["*"], write=["*"], configure=["*"])
