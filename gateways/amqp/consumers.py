@@ -103,7 +103,12 @@ class Consumer:
         if self.consumers.by_tag.get(self.tag) is self:
             self.consumers.remove(self)
             if "consumer_cancel_notify" in self.channel.session.capabilities:
-                self.channel.send(methods.BasicCancel(self.tag, True))
+                # If this channel is deleting the queue, clients expect delete-ok first.
+                self.channel.drain().then(self._notify_cancelled)
+
+    def _notify_cancelled(self, _: Promise[None]) -> None:
+        if self.tag not in self.consumers.by_tag:
+            self.channel.send(methods.BasicCancel(self.tag, True))
 
 
 class Consumers(ChannelState):
