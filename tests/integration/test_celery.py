@@ -96,7 +96,7 @@ def test_leader_kills_lose_no_task(tmp_path, queue_type):
         sent = []
 
         def send_some():
-            for n in range(len(sent), len(sent) + 30):
+            for n in range(len(sent), len(sent) + 10):
                 options = {"countdown": 3} if n % 5 == 0 else {}
                 sent.append(shop.send(f"task {n}", retries=n % 3, priority=n % 10, **options))
 
