@@ -164,7 +164,7 @@ def _should_retry(error: Exception | None) -> bool:
     """A full queue refuses by its policy, and a message that some queues have stored would be duplicated."""
     if error is None or not isinstance(error, PlaitError) or not error.retriable:
         return False
-    return error.details.get("reason") != "backlog" and not error.details.get("stored")
+    return error.details.get("reason") != "backlog" and not error.details.get("copies")
 
 
 def _error_to_retry(pending: _Pending) -> PlaitError | None:

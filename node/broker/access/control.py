@@ -50,7 +50,7 @@ class AccessControl:
     def namespace_of(self, virtual_host: str, user: str) -> str:
         """Return the namespace of a virtual host that the user may open. Raises PermissionDenied.
 
-        Like a namespace, a virtual host need not be created before it is used.
+        For an unknown virtual host, this is the namespace of the same name.
         """
         host = self.catalogue.definitions.hosts.get(virtual_host)
         namespace = virtual_host.removeprefix("/") if host is None else host.namespace

@@ -1,13 +1,163 @@
-"""Publishing through AMQP."""
+"""Publishing through AMQP: confirms, returns, transactions, properties and backpressure."""
+
+from datetime import datetime
+from decimal import Decimal
 
 import pika
 import pytest
+from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
+from pika import BasicProperties
+from pika.exceptions import ChannelClosedByBroker
+
+import plait
+from tests.integration.amqp.broker import running_broker, wait_until
+from tests.integration.amqp.raw import RawClient, message
 
 
-def test_large_body_is_confirmed_and_unroutable_message_is_returned(channel):
+def count(channel, queue="q"):
+    return channel.queue_declare(queue, passive=True).method.message_count
+
+
+@pytest.mark.parametrize("size", [0, 131_064, 131_065, 16 << 20])
+def test_body_round_trip(channel, size):
+    body = (bytes(range(251)) * (size // 251 + 1))[:size]
+    channel.queue_declare("q")
+    channel.basic_publish("", "q", body)
+    assert channel.basic_get("q", auto_ack=True)[2] == body
+
+
+def test_all_properties_are_preserved(channel):
+    headers = {"n": -5, "d": Decimal("1.25"), "t": datetime(2020, 1, 2), "b": b"\xff", "l": [None, {"x": True}]}
+    sent = BasicProperties("a/b", "gzip", headers, 1, 200, "c", "r", "60000", "m", 7, "t", "guest", "app", "cl")
+    channel.queue_declare("q")
+    channel.basic_publish("", "q", b"", sent)
+    assert b"".join(channel.basic_get("q")[1].encode()) == b"".join(sent.encode())
+
+
+def test_messages_cross_protocols(broker, channel):
+    channel.queue_declare("q", durable=True)
+    with broker.native() as client:
+        queue = client.queue("q", create=False)
+        queue.publish({"a": 1}, key="k", headers={"h": "v"}, priority=3)
+        method, got, body = channel.basic_get("q", auto_ack=True)
+        assert (method.exchange, method.routing_key, body) == ("", "q", b'{"a":1}')
+        assert (got.content_type, got.priority, got.delivery_mode) == ("application/json", 3, 2)
+        assert got.headers.items() >= {"h": "v", "plait.key": "k"}.items()
+        channel.basic_publish("", "q", b"[1]", BasicProperties("application/json", headers={"n": 5, "s": "é"}))
+        [received] = queue.receive()
+        expected = {"content-type": b"application/json", "n": b"5", "s": "é".encode()}
+        assert received.value == b"[1]"
+        assert dict(received.headers).items() >= expected.items()
+
+
+def test_cc_and_bcc_add_destinations_and_bcc_is_removed(channel):
+    for queue in "abc":
+        channel.queue_declare(queue)
+    channel.basic_publish("", "a", b"", BasicProperties(headers={"CC": ["b", "a"], "BCC": ["c"]}))
+    assert [count(channel, queue) for queue in "abc"] == [1, 1, 1]
+    assert channel.basic_get("c")[1].headers == {"CC": ["b", "a"]}
+
+
+@pytest.mark.parametrize(
+    ("exchange", "properties", "size", "text"),
+    [
+        ("nope", {}, 0, "NOT_FOUND - no exchange 'nope' in vhost"),
+        ("", {"expiration": "abc"}, 0, "PRECONDITION_FAILED - invalid expiration 'abc': no_integer"),
+        ("", {"user_id": "bob"}, 0, "user_id property set to 'bob' but authenticated user was 'guest'"),
+        ("", {"headers": {"CC": "q"}}, 0, "PRECONDITION_FAILED - invalid message"),
+        ("", {"headers": {"plait.delay": "soon"}}, 0, "PRECONDITION_FAILED - header plait.delay"),
+        ("", {}, 18 << 20, "message size 18874368 is larger than configured max size"),
+    ],
+)
+def test_invalid_publish_closes_the_channel(connection, channel, exchange, properties, size, text):
     channel.queue_declare("q")
     channel.confirm_delivery()
-    channel.basic_publish("", "q", b"x" * (16 << 20), pika.BasicProperties(headers={"a": 1}))
-    assert channel.queue_declare("q", passive=True).method.message_count == 1
-    with pytest.raises(pika.exceptions.UnroutableError):
-        channel.basic_publish("", "nope", b"", mandatory=True)
+    with pytest.raises(ChannelClosedByBroker, match=text):
+        channel.basic_publish(exchange, "q", bytes(size), BasicProperties(**properties))
+    assert count(connection.channel()) == 0
+
+
+def test_confirms_are_coalesced_and_a_return_precedes_its_confirm(broker):
+    with RawClient(broker).open() as client:
+        setup = Queue.Declare(queue="q", nowait=True), Confirm.Select(nowait=True)
+        client.send(*setup, message("q") * 100, message("nowhere", mandatory=True))
+        acks = []
+        while isinstance(frame := client.read(), Basic.Ack):
+            acks.append((frame.delivery_tag, frame.multiple))
+        assert len(acks) < 10
+        assert acks[-1][0] == 100
+        assert any(multiple for _, multiple in acks)
+        assert (frame.name, frame.reply_code, frame.routing_key) == ("Basic.Return", 312, "nowhere")
+        assert client.until(Basic.Ack).delivery_tag == 101
+
+
+@pytest.mark.parametrize("closed", [Channel, Connection])
+def test_close_waits_for_unconfirmed_publishes(broker, channel, closed):
+    with RawClient(broker).open() as client:
+        client.send(Queue.Declare(queue="q", nowait=True), message("q") * 500)
+        client.send(closed.Close(200, "", 0, 0), channel=int(closed is Channel))
+        client.until(closed.CloseOk)
+    assert count(channel) == 500
+
+
+def test_burst_larger_than_the_connection_buffer_is_stored(broker, channel):
+    with RawClient(broker).open() as client:
+        client.send(Queue.Declare(queue="q", nowait=True), message("q", bytes(100_000)) * 250)
+        client.send(Queue.Declare(queue="q", passive=True))
+        assert client.until(Queue.DeclareOk).message_count == 250
+
+
+def test_transaction_delays_publishes_and_acks(connection, channel):
+    channel.queue_declare("q")
+    channel.tx_select()
+    channel.basic_publish("", "q", b"rolled back")
+    channel.tx_rollback()
+    channel.basic_publish("", "q", b"kept")
+    assert count(channel) == 0
+    channel.tx_commit()
+    method, _, body = channel.basic_get("q")
+    assert body == b"kept"
+    channel.basic_ack(method.delivery_tag)
+    channel.tx_rollback()
+    channel.basic_ack(method.delivery_tag)
+    channel.tx_commit()
+    with pytest.raises(ChannelClosedByBroker, match="cannot switch from tx to confirm mode"):
+        channel.confirm_delivery()
+    assert connection.channel().basic_get("q")[0] is None
+
+
+def test_full_queue_nacks_or_closes_the_channel(connection, channel):
+    channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    channel.confirm_delivery()
+    channel.basic_publish("", "q", b"1")
+    with pytest.raises(pika.exceptions.NackError):
+        channel.basic_publish("", "q", b"2")
+    unconfirmed = connection.channel()
+    unconfirmed.basic_publish("", "q", b"3")
+    with pytest.raises(ChannelClosedByBroker, match="a message was refused"):
+        count(unconfirmed)
+    assert count(channel) == 1
+
+
+def test_full_disk_blocks_the_connection_and_loses_nothing(tmp_path):
+    with running_broker(tmp_path) as broker, broker.native() as admin, RawClient(broker).open() as client:
+        queue = admin.queue("q")
+
+        def is_refusing():
+            try:
+                queue.publish(b"probe", timeout_s=0.1)
+            except plait.PlaitError:
+                return True
+            return False
+
+        admin.change_cluster_settings({"min_free_bytes": 1 << 40})
+        wait_until(is_refusing)
+        client.send(Confirm.Select(nowait=True), *(message("q", b"%d" % number) for number in range(5)))
+        assert client.until(Connection.Blocked).reason == "low on disk"
+        client.send(message("q", b"5"))
+        admin.change_cluster_settings({}, reset=["min_free_bytes"])
+        client.until(Connection.Unblocked)
+        while client.until(Basic.Ack).delivery_tag < 6:
+            pass
+        values = [each.value for each in queue.receive(1_000) if each.value != b"probe"]
+        assert values == [b"%d" % number for number in range(6)]

@@ -171,12 +171,12 @@ def test_every_setting_has_a_description_and_can_be_given_as_text() -> None:
 def test_defaults_are_those_of_the_server() -> None:
     settings = Settings()
     assert settings.connections_max == GatewayLimits().connections_max
-    assert settings.max_record_bytes == BatchLimits().max_record_bytes
     assert settings.storage.wal_file_bytes == StorageSettings().wal_file_bytes
     shared = ClusterSettings()
     assert shared.min_free_bytes == StorageSettings().low_space_bytes  # until a node has the catalogue
     told = {field.key: field.otherwise for field in fields() if field.default is None}
     assert told == {
+        "max_record_bytes": f"{format_size(BatchLimits().max_record_bytes)}, or 17MiB with AMQP",
         "tls_client_auth": "required, with --tls-client-ca",
         "peer_tls_mode": "require, with --peer-tls-cert",
         "dead_after_s": f"the cluster's dead_after_s ({shared.dead_after_s})",
