@@ -119,7 +119,7 @@ def test_tls_logins_revocation_and_shutdown(tmp_path):
         with amqp.Connection(broker.ready["amqp"], "admin", "admin-password", "AMQPLAIN", ssl=tls) as other:
             assert other.channel().queue_declare("jobs", auto_delete=False).queue == "jobs"
 
-        with broker.native(user="admin", password="admin-password", tls=context) as admin:
+        with broker.native(user="admin", password="admin-password", ssl=context) as admin:
             admin.create_user("ann", "ann-password")
             with pytest.raises(pika.exceptions.ProbableAccessDeniedError, match="refused for user 'ann'"):
                 connect("ann", "ann-password")

@@ -1,5 +1,6 @@
 """Publishing through AMQP: confirms, returns, transactions, properties and backpressure."""
 
+import time
 from datetime import datetime
 from decimal import Decimal
 
@@ -9,8 +10,7 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
 from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker
 
-import plait
-from tests.integration.amqp.broker import running_broker, wait_until
+from tests.integration.amqp.broker import running_broker
 from tests.integration.amqp.raw import RawClient, message
 
 
@@ -142,22 +142,17 @@ def test_full_queue_nacks_or_closes_the_channel(connection, channel):
 def test_full_disk_blocks_the_connection_and_loses_nothing(tmp_path):
     with running_broker(tmp_path) as broker, broker.native() as admin, RawClient(broker).open() as client:
         queue = admin.queue("q")
-
-        def is_refusing():
-            try:
-                queue.publish(b"probe", timeout_s=0.1)
-            except plait.PlaitError:
-                return True
-            return False
-
         admin.change_cluster_settings({"min_free_bytes": 1 << 40})
-        wait_until(is_refusing)
-        client.send(Confirm.Select(nowait=True), *(message("q", b"%d" % number) for number in range(5)))
-        assert client.until(Connection.Blocked).reason == "low on disk"
-        client.send(message("q", b"5"))
+        client.send(Confirm.Select(nowait=True), message("q", b"1"))
+        sent = 1
+        while isinstance(frame := client.read(), Basic.Ack):  # until the node notices the setting
+            time.sleep(0.05)
+            sent += 1
+            client.send(message("q", b"%d" % sent))
+        assert (frame.name, frame.reason) == ("Connection.Blocked", "low on disk")
+        client.send(*(message("q", b"%d" % (sent + more)) for more in (1, 2, 3)))
         admin.change_cluster_settings({}, reset=["min_free_bytes"])
         client.until(Connection.Unblocked)
-        while client.until(Basic.Ack).delivery_tag < 6:
+        while client.until(Basic.Ack).delivery_tag < sent + 3:
             pass
-        values = [each.value for each in queue.receive(1_000) if each.value != b"probe"]
-        assert values == [b"%d" % number for number in range(6)]
+        assert [int(each.value) for each in queue.receive(1_000)] == list(range(1, sent + 4))

@@ -83,7 +83,7 @@ def test_method_agrees_with_pamqp(kind):
         for field, value in zip(kind.__struct_fields__, arguments, strict=True):
             name = {"no_wait": "nowait", "is_global": "global_", "type": "exchange_type"}.get(field, field)
             assert getattr(theirs, name) == (value.decode() if isinstance(value, bytes) else value)
-        assert decode_method(pamqp.frame.marshal(theirs, 1)[7:-1]) == message
+        assert decode_method(payload) == message
 
 
 @given(tables, names, st.binary(max_size=300), st.integers(1, 200), st.integers(9, 400))
