@@ -18,6 +18,7 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Exchange, Queue,
 from pamqp.header import ContentHeader
 from pamqp.heartbeat import Heartbeat
 
+import plait.blocking
 from tests.integration.amqp.broker import ROOT, running_broker
 from tests.integration.amqp.raw import RawClient, encode, handshake, message
 from tests.integration.brokers import page
@@ -119,7 +120,8 @@ def test_tls_logins_revocation_and_shutdown(tmp_path):
         with amqp.Connection(broker.ready["amqp"], "admin", "admin-password", "AMQPLAIN", ssl=tls) as other:
             assert other.channel().queue_declare("jobs", auto_delete=False).queue == "jobs"
 
-        with broker.native(user="admin", password="admin-password", ssl=context) as admin:
+        address = f"plaits://admin:admin-password@{broker.ready['native']}"
+        with plait.blocking.connect(address, tls_ca=authority.file) as admin:
             admin.create_user("ann", "ann-password")
             with pytest.raises(pika.exceptions.ProbableAccessDeniedError, match="refused for user 'ann'"):
                 connect("ann", "ann-password")
@@ -130,7 +132,9 @@ def test_tls_logins_revocation_and_shutdown(tmp_path):
             channel.confirm_delivery()
             with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
                 channel.basic_publish("", "jobs", b"")
-            admin.set_password("new-password", user="ann")
+            ann.close()
+            ann = connect("ann", "ann-password")
+            admin.change_password("new-password", user="ann")
             with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="has a new password"):
                 ann.sleep(30)
             with pytest.raises(pika.exceptions.ProbableAuthenticationError):
@@ -199,5 +203,4 @@ def test_5000_idle_connections_take_under_150_mb(tmp_path):
         before = resident_bytes()
         for _ in range(5_000):
             clients.enter_context(RawClient(broker)).open(heartbeat=60)
-        print(before, resident_bytes())
         assert resident_bytes() - before < 150_000_000
