@@ -90,7 +90,7 @@ def test_overflow_and_the_delivery_limit_have_rabbitmq_reasons(channel):
 def test_cli_sets_the_default_exchange(broker, channel):
     declare(channel, "007")
     command = [sys.executable, "-m", "plait", "queue", "create", "jobs", "--dead-letter-exchange", ""]
-    where = ["--address", broker.ready["native"], "--namespace", broker.virtual_host]
+    where = ["--server", broker.ready["native"], "--namespace", broker.virtual_host]
     subprocess.run([*command, "--dead-letter-routing-key", "007", *where], check=True)
     channel.basic_publish("", "jobs", b"job")
     reject(channel, "jobs")
