@@ -150,3 +150,13 @@ def test_metadata_leader_deletes_queues_of_dead_nodes() -> None:
     node.leads = True
     node.exclusives.reconcile()
     assert node.turn() == []
+
+
+def test_end_resolves_once_every_queue_is_deleted() -> None:
+    node = Node()
+    for number in range(DELETES_MAX + 1):
+        node.create(f"q{number}", node.exclusives.begin("amqp/1"))
+    remaining: list[int] = []
+    node.exclusives.end("amqp/1").then(lambda _: remaining.append(len(node.metadata.catalogue.exclusive_queues)))
+    node.turn()
+    assert remaining == [0]

@@ -1,0 +1,52 @@
+"""Temporary queues and direct reply-to on three broker processes."""
+
+from contextlib import ExitStack, contextmanager
+
+import pika
+import pytest
+
+from tests.integration.amqp.broker import running_broker, wait_until
+from tests.integration.amqp.test_queues import exists, publish, refusal
+from tests.integration.amqp.test_reply_to import REPLY_TO
+from tests.integration.clusters import free_port
+
+pytestmark = pytest.mark.verify
+
+
+@contextmanager
+def three_brokers(folder):
+    with ExitStack() as stack:
+        brokers, peers = [], [f"127.0.0.1:{free_port()}" for _ in range(3)]
+        for name, peer in zip("abc", peers, strict=True):
+            (folder / name).mkdir()
+            join = ["--join", peers[0]] if brokers else []
+            brokers.append(stack.enter_context(running_broker(folder / name, "--peer", peer, *join)))
+        yield brokers
+
+
+def test_replies_and_exclusive_queues_across_nodes(tmp_path):
+    with three_brokers(tmp_path) as brokers, brokers[1].connect() as server, brokers[0].native() as client:
+        owner, replies = brokers[2].connect(), []
+        channel, serving = owner.channel(), server.channel()
+        channel.queue_declare("mine", exclusive=True)
+        assert list(client.describe("mine").partitions_detail[0]["replicas"]) == [3]
+        assert refusal(server, lambda ch: ch.queue_declare("mine", passive=True))[0] == 405
+
+        serving.queue_declare("requests")
+        serving.confirm_delivery()
+        channel.confirm_delivery()
+        channel.basic_consume(REPLY_TO, lambda *each: replies.append(each[3]), auto_ack=True)
+        channel.basic_consume("mine", lambda *each: replies.append(each[3]), auto_ack=True)
+        publish(channel, "requests", b"ping", reply_to=REPLY_TO)
+        address = serving.basic_get("requests", auto_ack=True)[1].reply_to
+        serving.basic_publish("", address, b"direct", mandatory=True)
+        serving.basic_publish("", "mine", b"queued", mandatory=True)
+        wait_until(lambda: owner.process_data_events() or len(replies) == 2)
+        assert replies == [b"direct", b"queued"]
+
+        brokers[2].process.kill()
+        wait_until(lambda: "mine" not in [each.name for each in client.list()])
+        assert not exists(server, address)
+        with pytest.raises(pika.exceptions.UnroutableError):
+            serving.basic_publish("", address, b"late", mandatory=True)
+        serving.queue_declare("mine", exclusive=True)
