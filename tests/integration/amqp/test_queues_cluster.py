@@ -29,7 +29,7 @@ def test_replies_and_exclusive_queues_across_nodes(tmp_path):
         owner, replies = brokers[2].connect(), []
         channel, serving = owner.channel(), server.channel()
         channel.queue_declare("mine", exclusive=True)
-        assert list(client.describe("mine").partitions_detail[0]["replicas"]) == [3]
+        assert list(client.describe("mine").details["partitions_detail"][0]["replicas"]) == [3]
         assert refusal(server, lambda ch: ch.queue_declare("mine", passive=True))[0] == 405
 
         serving.queue_declare("requests")
