@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
@@ -58,6 +59,8 @@ JOIN_WARN_INTERVAL_MS = 5_000
 """Interval between warnings that the node cannot register."""
 CATCH_UP_MS = 5_000
 """Time limit for the local catalogue to catch up with the leader's version."""
+COMMIT_REQUEST_WAITS_MS = (3, 10, 30)
+"""How long a follower waits for an urgent change before each request for the leader's commit index."""
 
 
 class Metadata:
@@ -281,6 +284,8 @@ class Metadata:
         payload = encode_command(command)
         if leader:
             version, value, error = await self._rpc.submit(leader, payload)
+            if _is_urgent(command):
+                await self._request_commit(leader, version)
             await self._wait_for_version(version)
         else:
             result: Result = await self.replica.submit(payload).wait()
@@ -288,6 +293,18 @@ class Metadata:
         if error is not None:
             raise error
         return value
+
+    async def _request_commit(self, leader: int, version: int) -> None:
+        """Make the leader send its commit index again, with a ReadIndex round, until this node has `version`.
+
+        A follower that was not in the majority would otherwise wait for the next heartbeat.
+        """
+        for wait_ms in COMMIT_REQUEST_WAITS_MS:
+            with trio.move_on_after(wait_ms / 1_000):
+                await self._wait_for_version(version)
+                return
+            with suppress(PlaitError):
+                await self._rpc.read(leader)
 
     def _remote_leader(self) -> int:
         """Return the node id of the catalogue's leader, or 0 if the leader is this node or unknown."""
@@ -326,6 +343,12 @@ class Metadata:
     def _wake_waiters(self) -> None:
         while self._version_waiters and self._version_waiters[0][0] <= self.catalogue.version:
             heapq.heappop(self._version_waiters)[2].set()
+
+
+def _is_urgent(command: Command) -> bool:
+    """Return whether a command may be on the path of a temporary queue, which waits for no election."""
+    is_exclusive = isinstance(command, CreateTopic) and bool(command.settings.get("exclusive"))
+    return is_exclusive or isinstance(command, DeleteTopic)
 
 
 def _producer_id_base(cluster_id: str) -> int:

@@ -7,6 +7,7 @@ from cluster.auth.principal import Principal
 from node.broker import ANONYMOUS
 from plait.wire.errors import NotFound, PermissionDenied
 from tests.integration.nodes import batch_of
+from tests.integration.test_cluster_simulated import simulate
 from tests.integration.virtual_logins import secured
 
 
@@ -43,3 +44,35 @@ async def test_every_operation_checks_permissions(site):
     ):
         with pytest.raises(PermissionDenied):
             refused()
+
+
+async def _exclusive_queue(node, name):
+    session = node.broker.session(ANONYMOUS, "")
+    settings = {"exclusive": session.declared.register_owner(name), "replicas": 1}
+    await session.admin.create("queue", name, settings).wait()
+    return session
+
+
+async def _pinned_queues_go_with_their_connection_or_node(world):
+    async with world.client() as client:
+        await client.queue("kept")
+    for number, (node_id, node) in enumerate([*world.nodes.items()] * 4):
+        name, catalogue, started_s = f"q{number}", node.metadata.catalogue, trio.current_time()
+        session = await _exclusive_queue(node, name)
+        assert list(catalogue.assignment(catalogue.topic(name).groups[0]).nodes) == [node_id]
+        await session.declared.release(name).wait()
+        assert catalogue.topic(name) is None
+        assert trio.current_time() - started_s < 0.05, (
+            "in virtual time, only a heartbeat or a retry takes this long"
+        )
+
+    await _exclusive_queue(world.nodes[3], "q")
+    world.cut_off(3)
+    with trio.fail_after(30):
+        while world.nodes[1].metadata.catalogue.topic("q"):  # noqa: ASYNC110 - the catalogue has no event for it
+            await trio.sleep(0.1)
+    world.internet.heal()
+
+
+def test_pinned_queues_go_with_their_connection_or_node():
+    simulate(0, _pinned_queues_go_with_their_connection_or_node)
