@@ -62,9 +62,7 @@ async def _pinned_queues_go_with_their_connection_or_node(world):
         assert list(catalogue.assignment(catalogue.topic(name).groups[0]).nodes) == [node_id]
         await session.declared.release(name).wait()
         assert catalogue.topic(name) is None
-        assert trio.current_time() - started_s < 0.05, (
-            "in virtual time, only a heartbeat or a retry takes this long"
-        )
+        assert trio.current_time() - started_s < 0.05, "waited for a heartbeat or a retry"
 
     await _exclusive_queue(world.nodes[3], "q")
     world.cut_off(3)
