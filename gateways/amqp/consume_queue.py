@@ -97,7 +97,7 @@ class QueueConsumer(Consumer):
             for leased in runs:
                 self._waiting.append((partition, leased, iterate_run(leased.run)))
             self.poll()
-        except Exception as error:
+        except Exception as error:  # this runs in the partition actor, which a gateway bug must not stop
             self.channel.fail(error)
 
     def _on_closed(self, error: PlaitError) -> None:
