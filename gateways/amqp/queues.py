@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import secrets
-
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.queue_arguments import Declaration, parse_declaration
-from gateways.amqp.reply_to import is_reply_queue, reply_consumer_exists
+from gateways.amqp.reply_to import is_reply_queue, random_token, reply_consumer_exists
 from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, Unavailable
@@ -55,7 +53,7 @@ async def _declare(channel: Channel, method: methods.QueueDeclare) -> None:
             raise channel.not_found("queue", name)
         counts = found.ready, found.consumers
     else:
-        name = channel.queue_name(method.queue) if method.queue else f"amq.gen-{secrets.token_urlsafe(16)}"
+        name = channel.queue_name(method.queue) if method.queue else f"amq.gen-{random_token(channel)}"
         counts = await _find_or_create(channel, name, method)
     channel.last_queue = name
     if not method.no_wait:

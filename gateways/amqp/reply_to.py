@@ -6,8 +6,9 @@ message published to the address goes straight to the channel, on any node, and 
 
 from __future__ import annotations
 
-import secrets
+from base64 import urlsafe_b64encode
 from collections import deque
+from hashlib import sha256
 
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, ChannelState
@@ -48,7 +49,7 @@ class ReplyConsumer(Consumer):
         self._total = channel.session.state(_WaitingReplies)
 
     async def start(self) -> None:
-        self._address = self.channel.broker.replies.open(secrets.token_urlsafe(16), self._receive)
+        self._address = self.channel.broker.replies.open(random_token(self.channel), self._receive)
         self._current.name = ADDRESS_PREFIX + self._address
 
     def poll(self) -> None:
@@ -88,6 +89,11 @@ def with_reply_address(channel: Channel, properties: bytes) -> bytes:
 def send_reply(channel: Channel, routing_key: str, properties: bytes, body: bytes) -> Promise[int]:
     """Send a reply. Like a routed publish, resolves with the number of receivers."""
     return channel.broker.replies.send(routing_key.removeprefix(ADDRESS_PREFIX), long(properties) + body)
+
+
+def random_token(channel: Channel) -> str:
+    """Return 22 random characters for a name. The hash keeps one name from revealing the next."""
+    return urlsafe_b64encode(sha256(channel.session.env.random.randbytes(32)).digest())[:22].decode()
 
 
 def is_reply_queue(name: str) -> bool:

@@ -103,7 +103,7 @@ class StreamConsumer(Consumer):
                     self._partitions += 1
         except (NotFound, PermissionDenied):
             self.cancel()
-        except Exception as error:
+        except Exception as error:  # damaged records or a bug must close only this channel or connection
             self.channel.fail(error)
 
     async def _deliver_from(self, partition: int, offset: int) -> int:
