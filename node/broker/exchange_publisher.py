@@ -42,6 +42,8 @@ class Plan(NamedTuple):
     """The headers that record the exchange and routing key."""
     packed_route_headers: bytes
     """Their encoding, without the count."""
+    only: Accumulator | None
+    """Set in the common case: one destination, with one partition, that needs no key and no delay."""
 
 
 Deferred = Callable[[], Promise[int]]
@@ -74,23 +76,28 @@ class ExchangePublisher:
         headers = [(EXCHANGE, exchange.encode())] if exchange else []
         if routing_key is not None:
             headers.append((ROUTING_KEY, routing_key.encode(errors="surrogateescape")))
-        return Plan(targets, tuple(headers), packed_headers(headers)[1:])
+        first = targets[0] if len(targets) == 1 else None
+        is_simple = first is not None and len(first.partitions) == 1 and not (first.needs_key or first.delayed)
+        only = targets[0].partitions[0] if is_simple else None
+        return Plan(targets, tuple(headers), packed_headers(headers)[1:], only)
 
     def publish(
         self, plan: Plan, value: bytes | None, key: bytes | None, headers: Headers | bytes, client: str
     ) -> Promise[int]:
         """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
-        targets = plan.targets
+        targets, route_headers, packed_route_headers, only = plan
         if not targets:
             return resolved(0)
         packed = self._valid_headers.get(headers) if type(headers) is bytes else None
         if packed is None:
             packed = self._checked(headers)
         content_bytes = len(value or b"") + len(key or b"")
-        if plan.route_headers:
+        if route_headers:
             count, start = (packed[0] >> 1, 1) if packed[0] < 0x80 else read_varint(packed, 0)
-            packed = varint(count + len(plan.route_headers)) + packed[start:] + plan.packed_route_headers
+            packed = varint(count + len(route_headers)) + packed[start:] + packed_route_headers
         size_bytes = content_bytes + len(packed)
+        if only is not None and size_bytes <= targets[0].record_limit_bytes:
+            return only.add(client, value, key, packed, size_bytes)
         delayed = packed
         for partitions, limit_bytes, needs_key, is_delayed in targets:
             if size_bytes > limit_bytes:

@@ -59,13 +59,16 @@ class Accumulator(Actor):
         self._waiting_bytes = 0
         self._parts: list[list[Copy]] = []  # stack of the parts of a refused batch; the last is sent next
         self._busy = False
-        self._now_ns = self.host.clock.monotonic_ns
+        self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
 
     def add(self, client: str, value: bytes | None, key: bytes | None, headers: bytes, size_bytes: int) -> Copy:
         """Queue a valid record. `size_bytes` is the size of its key, value and encoded headers."""
         copy = Copy()
         copy.body, copy.key, copy.headers, copy.size_bytes = value, key, headers, size_bytes
-        copy.arrived_ns = self._now_ns()
+        if not self._busy:
+            self._busy, self._sent_ns = True, self.host.clock.monotonic_ns()
+            self.post(None, always=True)
+        copy.arrived_ns = self._sent_ns
         waiting = self._waiting.get(client)
         if waiting is None:
             waiting = self._waiting[client] = deque()
@@ -82,9 +85,6 @@ class Accumulator(Actor):
         waiting.append(copy)
         self._waiting_count += 1
         self._waiting_bytes += size_bytes
-        if not self._busy:
-            self._busy = True
-            self.post(None, always=True)
         return copy
 
     def handle(self, messages: list[Any]) -> None:
@@ -92,6 +92,7 @@ class Accumulator(Actor):
         if self._version != self._owner.catalogue.version:
             self._update_limits()
         copies = self._parts.pop() if self._parts else self._take()
+        self._sent_ns = self.host.clock.monotonic_ns()
         builder = BatchBuilder(self.host.clock.wall_ms())
         append, timestamp_ms = builder.append, builder.base_timestamp_ms
         for copy in copies:
@@ -167,7 +168,7 @@ class Accumulator(Actor):
         doomed = [copy for part in self._parts for copy in part if copy.size_bytes >= failed.size_bytes]
         parts = ([copy for copy in part if copy.size_bytes < failed.size_bytes] for part in self._parts)
         self._parts = [part for part in parts if part]
-        expired_ns = self._now_ns() - PUBLISH_WAIT_MS * NS_PER_MS
+        expired_ns = self.host.clock.monotonic_ns() - PUBLISH_WAIT_MS * NS_PER_MS
         for client in list(self._waiting):
             while client in self._waiting and self._waiting[client][0].arrived_ns <= expired_ns:
                 doomed.append(self._pop(client))
