@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 from zlib import crc32
 
+from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import record_limit_bytes
-from node.broker.exchange_router import Destinations
 from node.metadata.service import Metadata
 from node.routing.accumulator import WAITING_BYTES_MAX, WAITING_MESSAGE_BYTES, Accumulator, Accumulators
 from node.routing.publish_forwarder import QUEUE_RETRY_MS, PublishForwarder
@@ -25,6 +25,15 @@ from replication.runtime.environment import Tasks
 HEADERS_CACHED = 512
 """Maximum distinct header blocks that a node remembers as valid."""
 CACHED_HEADER_BYTES_MAX = 1_024
+
+
+class Destinations(NamedTuple):
+    topics: list[Topic]
+    """The queues and topics, each once."""
+    delayed: frozenset[str] = frozenset()
+    """The keys of those that the message reached through a delayed exchange."""
+    reads_headers: bool = False
+    """Whether other headers could give other destinations."""
 
 
 class Target(NamedTuple):

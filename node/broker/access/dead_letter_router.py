@@ -8,8 +8,8 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import DEFAULT_EXCHANGE
 from cluster.model.topic_settings import QueueSettings
+from node.broker.access.exchange_router import find_destinations, find_exchange
 from node.broker.access.namespace import EXCHANGE_NAMESPACE, Namespace
-from node.broker.exchange_router import find_destinations, find_exchange
 from node.metadata.service import Metadata
 from node.state.routed_dead_letters import Route
 from plait.wire.dead_letters import Headers

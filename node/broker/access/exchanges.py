@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.control import RIGHTS, Right
+from node.broker.access.exchange_router import existing, find_destinations, find_exchange
 from node.broker.access.guard import Guard
 from node.broker.access.namespace import ESCAPE
 from node.broker.access.services import Services
-from node.broker.exchange_publisher import Plan
-from node.broker.exchange_router import Destinations, existing, find_destinations, find_exchange
+from node.broker.exchange_publisher import Destinations, Plan
 from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.requests import map_result
 from plait.wire.batch import read_headers

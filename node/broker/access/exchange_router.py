@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
@@ -11,15 +10,7 @@ from cluster.exchanges.matchers import HeaderValues
 from cluster.exchanges.routing import route
 from cluster.exchanges.table import DEFAULT_EXCHANGE, Exchange
 from node.broker.access.namespace import Namespace
-
-
-class Destinations(NamedTuple):
-    topics: list[Topic]
-    """The queues and topics, each once."""
-    delayed: frozenset[str] = frozenset()
-    """The keys of those that the message reached through a delayed exchange."""
-    reads_headers: bool = False
-    """Whether other headers could give other destinations."""
+from node.broker.exchange_publisher import Destinations
 
 
 def find_exchange(catalogue: Catalogue, namespace: str, name: str) -> Exchange | None:
