@@ -17,8 +17,8 @@ from mypyc.build import mypycify
 from setuptools import Distribution
 
 HERE = Path(__file__).parent
-LIBRARY = "plait.wire._all"
-"""The shared library that holds the code of all compiled modules."""
+LIBRARY = "_all"
+"""The shared library in each package that holds the code of its compiled modules."""
 
 
 def main() -> None:
@@ -32,9 +32,12 @@ def main() -> None:
 
     work = arguments.work / sysconfig.get_config_var("SOABI")
     paths = [line for line in (HERE / "modules.txt").read_text().splitlines() if line and not line.startswith("#")]
+    libraries: dict[str | None, list[str]] = {}
+    for path in paths:
+        libraries.setdefault(".".join([*Path(path).parent.parts, LIBRARY]), []).append(path)
     extensions = mypycify(
         [f"--config-file={HERE / 'mypy.ini'}", f"--cache-dir={work / 'cache'}", *paths],
-        separate=[(paths, LIBRARY)],
+        separate=[(modules, name) for name, modules in libraries.items()],
         target_dir=str(work / "c"),
         opt_level=arguments.optimization,
         debug_level="0",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import platform
-from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from gateways.amqp import methods
@@ -13,7 +12,7 @@ from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN,
 from gateways.amqp.parser import Command
 from gateways.amqp.tables import MALFORMED, decode_table
 from plait.version import __version__
-from plait.wire.errors import AuthenticationFailed, InUse, NameInvalid, PermissionDenied
+from plait.wire.errors import AuthenticationFailed, NameInvalid, PermissionDenied
 
 if TYPE_CHECKING:
     from gateways.amqp.session import Session
@@ -54,7 +53,7 @@ def advance(session: Session, channel: int, command: Command) -> None:
     elif isinstance(command, methods.ConnectionTuneOk):
         _tune(session, command)
     elif isinstance(command, methods.ConnectionOpen):
-        session.run_exclusively(_open, command)
+        _open(session, command)
 
 
 async def update_secret(session: Session, method: methods.ConnectionUpdateSecret) -> None:
@@ -116,16 +115,12 @@ def _negotiated(name: str, value: int, lowest: int, highest: int) -> int:
     return value or highest
 
 
-async def _open(session: Session, method: methods.ConnectionOpen) -> None:
+def _open(session: Session, method: methods.ConnectionOpen) -> None:
     host, principal, access = method.virtual_host, session.login.principal, session.node.access
     try:
         namespace = access.namespace_of(host, principal.user)
-        if namespace and not access.is_registered(namespace):
-            if session.login.required:
-                raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found")
-            await _register(session, namespace)
-        if session.closing:
-            return
+        if namespace and session.login.required and not access.is_registered(namespace):
+            raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found")
         session.broker = session.node.session(principal, namespace)
     except NameInvalid as error:
         raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found: {error.message}") from None
@@ -134,9 +129,3 @@ async def _open(session: Session, method: methods.ConnectionOpen) -> None:
     session.virtual_host = host
     session.established = True
     session.send(methods.ConnectionOpenOk())
-
-
-async def _register(session: Session, namespace: str) -> None:
-    """Create a virtual host on first use. If it would take over existing queues, it stays without exchanges."""
-    with closing(session.node.session(session.login.principal, "")) as root, suppress(InUse):
-        await root.permissions.create_namespace(namespace, False).wait()

@@ -71,7 +71,7 @@ def test_frame_max_below_the_minimum_is_refused(broker):
         assert "frame_max = 100 is lower than the minimum" in client.until(Connection.Close).reply_text
 
 
-def test_virtual_hosts_are_created_on_first_use_and_isolated(broker, channel):
+def test_virtual_hosts_need_no_creation_and_are_isolated(broker, channel):
     channel.queue_declare("q")
     with broker.in_new_host().connect() as other:
         other.channel().exchange_declare("amq.direct", passive=True)
