@@ -194,7 +194,7 @@ class Channel:
             if type(command) not in _PIPELINED and self._in_flight() is not None:
                 return self._after_in_flight(command)
             return self._handle(command)
-        except Exception as error:
+        except Exception as error:  # `explain` logs a bug, which closes only this connection
             self._fail_command(error, command)
             return None
 
@@ -218,7 +218,7 @@ class Channel:
             while work is not None:
                 try:
                     await work
-                except Exception as error:
+                except Exception as error:  # `explain` logs a bug, which closes only this connection
                     self._fail_command(error, command)
                 work = None
                 with self.session.env.turn:

@@ -97,7 +97,7 @@ class PublishTracker(ChannelState):
                 else:
                     stored += 1
             self._confirm(stored, True)
-        except Exception as error:
+        except Exception as error:  # `explain` logs a bug, which closes only this connection
             self.channel.fail(error, methods.BasicPublish)
         self._release(size_bytes)
 

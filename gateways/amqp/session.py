@@ -124,7 +124,7 @@ class Session:
             self._parser.frame_max = self.frame_max
             if self._parse_error is None:
                 self._parser.parse(bytes(data), self._commands)
-        except Exception as error:
+        except Exception as error:  # `explain` logs a bug, which closes only this connection
             self._parse_error = self.explain(error)
         self.proceed()
 
@@ -138,7 +138,7 @@ class Session:
                 continue
             try:
                 self._connection_command(number, command)
-            except Exception as error:
+            except Exception as error:  # `explain` logs a bug, which closes only this connection
                 self.fail(error, type(command) if isinstance(command, Method) else methods.BasicPublish)
         if self._parse_error is not None and not commands:
             self.fail(self._parse_error)
@@ -246,7 +246,7 @@ class Session:
             with scope:
                 try:
                     await handler(self, method)
-                except Exception as error:
+                except Exception as error:  # `explain` logs a bug, which closes only this connection
                     self.fail(error, type(method))
             self._exclusive = None
             self._adjust()
