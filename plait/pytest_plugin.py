@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -159,7 +160,7 @@ def _tail(log: Path) -> str:
 
 
 def _clean_up(address: str, namespace: str) -> None:
-    """Delete the namespace's topics and queues over a plain socket, which avoids starting an event loop.
+    """Delete the namespace and its contents over a plain socket, which avoids starting an event loop.
 
     NotFound is ignored, because queues of closed connections may be auto-deleted concurrently.
     """
@@ -167,8 +168,9 @@ def _clean_up(address: str, namespace: str) -> None:
 
     from plait.client.address import parse_addresses
     from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
-    from plait.wire.errors import NotFound, PlaitError
+    from plait.wire.errors import InUse, NotFound, PlaitError
     from plait.wire.messages import Delete, Listed, ListNames, Ok, read_result
+    from plait.wire.permissions import DeleteNamespace
 
     core: ConnectionCore[str] = ConnectionCore("pytest", namespace)
     [target] = parse_addresses(address)
@@ -198,4 +200,7 @@ def _clean_up(address: str, namespace: str) -> None:
         for item in read_result(Listed, listed).items:
             core.request(Delete(0, item["name"]), "delete")
         if core.pending:
+            round_trip(connection)
+        core.request(DeleteNamespace(0, namespace), "delete")
+        with suppress(InUse):  # a client of the test is still running
             round_trip(connection)

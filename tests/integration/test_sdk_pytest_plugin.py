@@ -47,6 +47,7 @@ def test_resources_are_deleted_after_each_test(tmp_path: Path) -> None:
     made = tmp_path / "test_made.py"
     made.write_text(
         """
+import pika
 import plait.blocking
 import pytest
 
@@ -56,9 +57,12 @@ def after(plait_broker_process):
     yield seen
     with plait.blocking.connect(seen["address"], namespace=seen["namespace"]) as client:
         assert client.list() == []
+        assert not client.namespaces()
 
 def test_makes(after, plait_broker):
     after.update(address=plait_broker.address, namespace=plait_broker.namespace)
+    with pika.BlockingConnection(pika.URLParameters(plait_broker.amqp_url)) as connection:
+        connection.channel().exchange_declare("shop")
     with plait_broker.connect_blocking() as client:
         client.topic("events", partitions=2)
         client.queue("orders")
