@@ -43,9 +43,14 @@ async def test_leases_outlive_the_client_and_are_settled_by_receipt(plait_broker
         (dead,) = await (await client.queue("dead")).receive()
         assert (dead.value, dead.dead_letter_error) == (first[2].value, "no stock")
         await anyio.sleep(40)
-        assert sorted(values(await queue.receive())) == sorted(values(first[4:]))
         with pytest.raises(plait.LeaseLost):
             await queue.ack(first[4].receipt)
+        expired = []
+        while suspects := await queue.receive(wait_s=1):  # isolated, because one of them may be poison
+            expired += suspects
+            for message in suspects:
+                await message.ack()
+        assert sorted(values(expired)) == sorted(values(first[4:]))
 
 
 @partitioned
