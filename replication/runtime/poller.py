@@ -22,9 +22,8 @@ HOLD_S = 0.005
 LINGER_S = 0.001
 """How long the poller waits for more input before it returns to trio."""
 FAST_S_MAX = 0.002
-"""Longest disk write that counts as fast."""
-SLOW_PENALTY = 20
-"""After a slow write, writes use the thread for this many times its duration."""
+"""Writes may run on the event loop only while their moving average is below this."""
+AVERAGED_WRITES = 8
 
 Work = Callable[[], None]
 Done = Callable[[Exception | None], None]
@@ -65,8 +64,7 @@ class Poller:
         self._finished: deque[Callable[[], None]] = deque()
         self._jobs: SimpleQueue[tuple[Work, Done] | None] | None = None
         self._may_block = False  # at most one write per turn runs on the event loop
-        self._fast = False
-        self._slow_until_s = 0.0
+        self._mean_write_s = FAST_S_MAX
         self._wake_out, self._wake_in = pipe = os.pipe()
         for descriptor in pipe:
             os.set_blocking(descriptor, False)
@@ -92,7 +90,7 @@ class Poller:
 
     def _run_or_queue(self, work: Work, done: Done) -> None:
         """Save the handoff to the thread if recent work was fast and the node has nothing else to do."""
-        if self._fast and not self._trio_is_busy() and not self._selector.select(0):
+        if self._mean_write_s < FAST_S_MAX and not self._trio_is_busy() and not self._selector.select(0):
             self._may_block = False
             done(self._timed(work))
         else:
@@ -117,10 +115,7 @@ class Poller:
             work()
         except Exception as error:  # passed to the caller's callback
             return error
-        took_s = time.monotonic() - began_s
-        if took_s > FAST_S_MAX:
-            self._slow_until_s = max(self._slow_until_s, began_s + took_s * SLOW_PENALTY)
-        self._fast = began_s > self._slow_until_s
+        self._mean_write_s += (time.monotonic() - began_s - self._mean_write_s) / AVERAGED_WRITES
         return None
 
     def _collect_finished(self) -> None:

@@ -99,8 +99,7 @@ async def test_only_brief_work_after_fast_work_runs_on_the_event_loop(environmen
         assert not await runs_inline()  # nothing is known about the disk yet
         assert await runs_inline()
         assert not await runs_inline(brief=False)
+        assert await runs_inline(took_s=0.005)
         assert await runs_inline(took_s=1)
-        assert not await runs_inline()
-        now_s += poller.SLOW_PENALTY
-        assert not await runs_inline()
-        assert await runs_inline()
+        inline = [await runs_inline() for _ in range(40)]
+        assert inline == [False] * 32 + [True] * 8
