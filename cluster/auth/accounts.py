@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from cluster.auth.users import User, Users
+from collections.abc import Callable
+
+from cluster.auth.patterns import split_rules
+from cluster.auth.users import Permissions, User, Users
 from cluster.model.account_commands import (
     AccountCommand,
+    ChangeAdministrator,
     ChangePassword,
+    ChangePermissions,
     CreateAccount,
     DeleteAccount,
     EnableAuthentication,
 )
-from cluster.model.definition_commands import DeleteUser, PutUser
+from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser, SetPermissions
 from plait.wire.errors import AlreadyExists, InUse, NotFound
 
 ADMIN = "admin"
@@ -22,8 +27,10 @@ ADMINISTRATOR = "administrator"
 class Accounts:
     """Only the catalogue modifies this."""
 
-    def __init__(self, users: Users) -> None:
+    def __init__(self, users: Users, find_host: Callable[[str], object]) -> None:
+        """`find_host` raises NotFound for an unknown virtual host."""
         self._users = users
+        self._find_host = find_host
         self.decoy_key = b""
         """The secret from which the salts of unknown users are derived. Empty while authentication is off."""
 
@@ -46,7 +53,12 @@ class Accounts:
             case ChangePassword(name, password_hash):
                 return self._put(name, password_hash, list(self._find(name).tags))
             case DeleteAccount(name):
-                return self._delete(name)
+                self._check_not_last_administrator(name, "deleted")
+                return self._users.delete(DeleteUser(name, 0))
+            case ChangeAdministrator(name, administrator):
+                return self._change_administrator(self._find(name), administrator)
+            case ChangePermissions():
+                return self._change_permissions(command)
 
     def _enable(self, command: EnableAuthentication) -> bool:
         if self.enabled and not command.reset:
@@ -65,11 +77,28 @@ class Accounts:
             f"user {command.name!r} already exists; to change its password, use `plait user passwd`"
         )
 
-    def _delete(self, name: str) -> bool:
-        self._find(name)
+    def _change_administrator(self, user: User, administrator: bool) -> bool:
+        if administrator:
+            return self._put(user.name, user.password, [*user.tags, ADMINISTRATOR])
+        self._check_not_last_administrator(user.name, "demoted")
+        return self._put(user.name, user.password, [tag for tag in user.tags if tag != ADMINISTRATOR])
+
+    def _check_not_last_administrator(self, name: str, action: str) -> None:
         if self.enabled and [user.name for user in self._users.all() if ADMINISTRATOR in user.tags] == [name]:
-            raise InUse(f"user {name!r} is the last administrator and was not deleted; create another one first")
-        return self._users.delete(DeleteUser(name, 0))
+            raise InUse(
+                f"user {name!r} is the last administrator and was not {action}; promote another user first"
+            )
+
+    def _change_permissions(self, command: ChangePermissions) -> bool:
+        self._find_host(command.host)
+        host, user = command.host, self._find(command.user).name
+        held = self._users.permissions(user, host) or Permissions("", "", "")
+        configure, write, read = (
+            _changed_pattern(command, right, getattr(held, right)) for right in ("configure", "write", "read")
+        )
+        if configure or write or read:
+            return self._users.set_permissions(SetPermissions(host, user, configure, write, read, 0))
+        return self._users.clear_permissions(ClearPermissions(host, user, 0))
 
     def _put(self, name: str, password_hash: str, tags: list[str]) -> bool:
         return self._users.put(PutUser(name, password_hash, False, tags, 0))
@@ -79,3 +108,16 @@ class Accounts:
         if user is None:
             raise NotFound(f"there is no user {name!r:.300}; nothing was done")
         return user
+
+
+def _changed_pattern(command: ChangePermissions, right: str, pattern: str) -> str:
+    held, given = split_rules(pattern), split_rules(getattr(command, right))
+    if not command.remove:
+        return "\n".join(dict.fromkeys(held + given))
+    for rule in given:
+        if rule not in held:
+            raise NotFound(
+                f"user {command.user!r} has no {right} pattern {rule!r:.100} in this namespace, only {held}; "
+                "nothing was changed: revoke a pattern exactly as it was granted"
+            )
+    return "\n".join(rule for rule in held if rule not in given)

@@ -110,7 +110,7 @@ class Catalogue:
         self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
-        self.accounts = Accounts(self.definitions.users)
+        self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
         self.features_used = FIRST_FEATURE
         """The feature level in use. A node must support it to join."""

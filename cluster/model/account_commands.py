@@ -39,8 +39,34 @@ class DeleteAccount:
     log_time_ms: int
 
 
-AccountCommand = EnableAuthentication | CreateAccount | ChangePassword | DeleteAccount
+@dataclass(frozen=True, slots=True)
+class ChangeAdministrator:
+    """Promote a user, or demote one that is not the last administrator."""
+
+    name: str
+    administrator: bool
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePermissions:
+    """Add or remove rules (see cluster/auth/patterns.py). It is a delta, so concurrent changes all take effect."""
+
+    host: str
+    user: str
+    remove: bool
+    configure: str
+    write: str
+    read: str
+    log_time_ms: int
+
+
+AccountCommand = (
+    EnableAuthentication | CreateAccount | ChangePassword | DeleteAccount | ChangeAdministrator | ChangePermissions
+)
 ACCOUNT_NUMBERS: dict[type[Any], int] = {
+    ChangeAdministrator: 88,
+    ChangePermissions: 89,
     EnableAuthentication: 90,
     CreateAccount: 91,
     ChangePassword: 92,

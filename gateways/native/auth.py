@@ -77,6 +77,11 @@ def set_password(session: Session, request: users.SetPassword, _: memoryview) ->
     session.reply_empty(request.correlation, promise)
 
 
+def set_administrator(session: Session, request: users.SetAdministrator, _: memoryview) -> None:
+    promise = session.broker.users.set_administrator(request.name, request.administrator)
+    session.reply_empty(request.correlation, promise)
+
+
 def delete_user(session: Session, request: users.DeleteUser, _: memoryview) -> None:
     session.reply_empty(request.correlation, session.broker.users.delete(request.name))
 
@@ -85,5 +90,6 @@ USER_HANDLERS: dict[int, Handler] = {
     users.CREATE_USER: create_user,
     users.LIST_USERS: list_users,
     users.SET_PASSWORD: set_password,
+    users.SET_ADMINISTRATOR: set_administrator,
     users.DELETE_USER: delete_user,
 }

@@ -16,9 +16,11 @@ from plait.wire.permissions import (
 
 def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
     permissions = session.broker.permissions
-    apply = permissions.revoke if isinstance(request, RevokePermissions) else permissions.grant
     grant = Grant(request.namespace, request.read, request.write, request.configure)
-    session.reply(request.correlation, apply(request.user, grant))
+    if isinstance(request, RevokePermissions):
+        session.reply(request.correlation, permissions.revoke(request.user, grant, request.everything))
+    else:
+        session.reply(request.correlation, permissions.grant(request.user, grant))
 
 
 def create_namespace(session: Session, request: CreateNamespace, _: memoryview) -> None:

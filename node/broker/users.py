@@ -8,7 +8,13 @@ from msgspec import Struct
 
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.passwords import check_new_hash
-from cluster.model.account_commands import AccountCommand, ChangePassword, CreateAccount, DeleteAccount
+from cluster.model.account_commands import (
+    AccountCommand,
+    ChangeAdministrator,
+    ChangePassword,
+    CreateAccount,
+    DeleteAccount,
+)
 from cluster.model.field_tables import check_short_text
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
@@ -42,6 +48,11 @@ class UserAdmin:
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
         command = ChangePassword(name, check_new_hash(password_hash), self._clock.wall_ms())
         return spawn_request(self._tasks, "set password", self._submit(command))
+
+    def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
+        """Promote or demote a user. Fails with NotFound, or InUse for the last administrator."""
+        command = ChangeAdministrator(name, administrator, self._clock.wall_ms())
+        return spawn_request(self._tasks, "set administrator", self._submit(command))
 
     def delete(self, name: str) -> Promise[None]:
         """Delete a user and close its connections. Fails with NotFound, or InUse for the last administrator."""

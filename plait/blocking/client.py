@@ -35,6 +35,7 @@ class Client(Wrapped[source.Client]):
     create_user = call(source.Client.create_user)
     users = call(source.Client.users)
     change_password = call(source.Client.change_password)
+    set_administrator = call(source.Client.set_administrator)
     delete_user = call(source.Client.delete_user)
     grant = call(source.Client.grant)
     revoke = call(source.Client.revoke)

@@ -392,6 +392,8 @@ class Accumulator:
             self._connection.timers.call_at(when_s, partial(self._on_timer, buffer, when_s))
 
     def _send(self, buffer: PartitionBuffer, now_s: float) -> None:
+        if not self.closed and self._connection.fatal is not None:
+            self._settle(buffer.sequencer.fail_waiting(self._connection.fatal))
         if self.closed or not self._select_connection(buffer):
             return
         for batch in buffer.sequencer.take(now_s):
@@ -482,6 +484,10 @@ class Accumulator:
             self._identity = (producer.producer_id, producer.epoch)
             self.pump()
         elif self._connection.up:
+            if not reply.retriable:
+                for buffer in self._buffers.values():
+                    if buffer.sequencer.needs_identity:
+                        self._settle(buffer.sequencer.fail_waiting(reply))
             self._connection.timers.call_later(IDENTITY_RETRY_S, self.pump)
 
     def _settle(self, outcomes: list[Outcome]) -> None:

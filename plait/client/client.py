@@ -29,7 +29,7 @@ from plait.client.exits import is_orderly
 from plait.client.future import Future
 from plait.client.leaders import LeaderPool
 from plait.client.login import find_login
-from plait.client.permissions import Patterns, change_permissions
+from plait.client.permissions import Omitted, Patterns, grant, revoke
 from plait.client.queue import Backlog as Backlog
 from plait.client.queue import Queue as Queue
 from plait.client.queue_admin import delete
@@ -40,7 +40,7 @@ from plait.client.tls import FilePath, tls_context, with_tls
 from plait.client.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
 from plait.client.users import create_user, set_password
-from plait.wire.errors import NotFound, SettingInvalid, WrongKind
+from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
 from plait.wire.messages import (
     Change,
     ChangeClusterSettings,
@@ -57,15 +57,9 @@ from plait.wire.messages import (
     ListNames,
     Resize,
 )
-from plait.wire.permissions import (
-    CreateNamespace,
-    DeleteNamespace,
-    GrantPermissions,
-    ListNamespaces,
-    RevokePermissions,
-)
+from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
-from plait.wire.users import DeleteUser, ListUsers
+from plait.wire.users import DeleteUser, ListUsers, SetAdministrator
 
 DEADLINE_S = 30.0
 """Default request timeout, including reconnects and retries."""
@@ -192,6 +186,10 @@ class Client:
         """
         await set_password(self._connection, user, password)
 
+    async def set_administrator(self, name: str, administrator: bool) -> None:
+        """Promote or demote a user, who keeps its grants. Raises NotFound, or InUse for the last administrator."""
+        await self._connection.request(lambda: SetAdministrator(0, name, administrator), Empty)
+
     async def delete_user(self, name: str) -> None:
         """Delete a user and close its connections. Raises NotFound, or InUse for the last administrator."""
         await self._connection.request(lambda: DeleteUser(0, name), Empty, idempotent=False)
@@ -210,26 +208,23 @@ class Client:
         A pattern matches whole names: a glob, or "re:" and a regular expression. Raises NotFound, BadRequest, or
         InUse if the namespace is new and would adopt existing queues (see `create_namespace`).
         """
-        return await change_permissions(
-            self._connection, GrantPermissions, user, namespace, read, write, configure
-        )
+        return await grant(self._connection, user, namespace, read, write, configure)
 
     async def revoke(
         self,
         user: str,
         *,
-        read: Patterns = (),
-        write: Patterns = (),
-        configure: Patterns = (),
+        read: Patterns | Omitted = Omitted.OMITTED,
+        write: Patterns | Omitted = Omitted.OMITTED,
+        configure: Patterns | Omitted = Omitted.OMITTED,
         namespace: str | None = None,
     ) -> Sequence[dict[str, Any]]:
-        """Remove patterns that `grant` added, or without patterns all in the namespace. Return what remains.
+        """Remove patterns that `grant` added, also from open connections, and return what remains.
 
-        This affects open connections too. Raises NotFound if the user does not have one of the patterns.
+        If `read`, `write` and `configure` are all omitted, this removes everything in the namespace. An empty list
+        removes nothing. Raises NotFound if the user does not have one of the patterns.
         """
-        return await change_permissions(
-            self._connection, RevokePermissions, user, namespace, read, write, configure
-        )
+        return await revoke(self._connection, user, namespace, read, write, configure)
 
     async def create_namespace(self, name: str, *, adopt: bool = False) -> Sequence[str]:
         """Register a namespace, and return up to 100 of the existing queues and topics that now belong to it.
@@ -420,7 +415,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
       "plaits://host:port" uses TLS and verifies the host name.
     - `user`, `password`: the credentials. They default to those in the address, then to PLAIT_USER and
       PLAIT_PASSWORD or PLAIT_PASSWORD_FILE.
-    - `namespace`: an isolated set of topics and queues.
+    - `namespace`: an isolated set of topics and queues. "" and None are the default namespace.
     - `name`: the client name shown in the broker's logs.
     - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
       disconnected for this long raises Unavailable.
@@ -439,8 +434,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         self,
         address: str | Sequence[str] = "127.0.0.1:4150",
         *,
-        namespace: str = "",
-        name: str = "",
+        namespace: str | None = "",
+        name: str | None = "",
         deadline_s: Duration = DEADLINE_S,
         connect_timeout_s: Duration = CONNECT_TIMEOUT_S,
         tls_ca: FilePath | None = None,
@@ -454,8 +449,10 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         target = parse_target(address)
         self._addresses = target.addresses
         self._login = find_login(user, password, target.credentials)
-        self._namespace = namespace
-        self._name = name
+        if not isinstance(namespace, str | None) or not isinstance(name, str | None):
+            raise BadRequest(f"`namespace` and `name` must be strings, got {namespace!r:.100} and {name!r:.100}.")
+        self._namespace = namespace or ""
+        self._name = name or ""
         self._deadline_s = seconds(deadline_s)
         self._connect_timeout_s = seconds(connect_timeout_s)
         context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)

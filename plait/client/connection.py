@@ -246,7 +246,8 @@ class Connection:
         try:
             return await self._request(build_request, result, idempotent, ambiguous)
         except PlaitError as error:
-            if ambiguous and not error.unknown and (error.retriable or isinstance(error, Closed)):
+            ended = isinstance(error, Closed) or error is self.fatal
+            if ambiguous and not error.unknown and (error.retriable or ended):
                 raise OutcomeUnknown(
                     "A request got no response: it may or may not have been carried out. Retrying "
                     f"failed: {error.message}"
@@ -313,6 +314,8 @@ class Connection:
                 await self._attempt(address)
                 self._failover.on_disconnect(anyio.current_time())
         self._up.resolve(None)  # wake waiters so that they see `fatal`
+        if not self.closed:
+            self._wake_waiters()
 
     def close(self) -> None:
         """Disconnect, and make waiting and later calls raise Closed."""
@@ -503,7 +506,7 @@ class Connection:
             self.timers.call_later(self.deadline_s, self._wake_waiters)
 
     def _wake_waiters(self) -> None:
-        """Wake waiting consumers if still disconnected at the deadline, so that they raise Unavailable."""
+        """Wake waiting consumers and producers if still disconnected, so that they see `outage_error`."""
         if not self.up:
             for listener in list(self.listeners):
                 listener.on_disconnect()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from enum import Enum
 from typing import Any
 
 from plait.client.connection import Connection
+from plait.wire.errors import BadRequest
 from plait.wire.messages import Listed
 from plait.wire.permissions import GrantPermissions, RevokePermissions
 
@@ -13,10 +15,34 @@ Patterns = str | Sequence[str]
 """One pattern or several."""
 
 
-async def change_permissions(
-    connection: Connection, kind: type[GrantPermissions], user: str, namespace: str | None, *rights: Patterns
+class Omitted(Enum):
+    """The default of `revoke`'s patterns. It differs from any value that a program could compute by accident."""
+
+    OMITTED = "omitted"
+
+
+async def grant(
+    connection: Connection, user: str, namespace: str | None, *rights: Patterns
 ) -> Sequence[dict[str, Any]]:
     """`rights` are the read, write and configure patterns."""
-    read, write, configure = ([each] if isinstance(each, str) else list(each) for each in rights)
-    request = kind(0, user, connection.namespace if namespace is None else namespace, read, write, configure)
-    return (await connection.request(lambda: request, Listed, idempotent=kind is not RevokePermissions)).items
+    read, write, configure = map(_as_list, rights)
+    namespace = connection.namespace if namespace is None else namespace
+    request = GrantPermissions(0, user, namespace, read, write, configure)
+    return (await connection.request(lambda: request, Listed)).items
+
+
+async def revoke(
+    connection: Connection, user: str, namespace: str | None, *rights: Patterns | Omitted
+) -> Sequence[dict[str, Any]]:
+    """Like `grant`. Removes everything in the namespace only if all `rights` are omitted."""
+    read, write, configure = ([] if isinstance(each, Omitted) else _as_list(each) for each in rights)
+    everything = all(isinstance(each, Omitted) for each in rights)
+    namespace = connection.namespace if namespace is None else namespace
+    request = RevokePermissions(0, user, namespace, read, write, configure, everything)
+    return (await connection.request(lambda: request, Listed, idempotent=everything)).items
+
+
+def _as_list(patterns: object) -> list[str]:
+    if not isinstance(patterns, Iterable):
+        raise BadRequest(f"Expected a pattern or a list of patterns, got {patterns!r:.100}; nothing was changed.")
+    return [patterns] if isinstance(patterns, str) else list(patterns)

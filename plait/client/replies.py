@@ -9,9 +9,15 @@ import anyio
 from plait.client.backoff import Backoff
 from plait.client.connection import closed_error
 from plait.client.future import Future
-from plait.client.messages import Leased, Message, Received
+from plait.client.messages import Leased, Message, Received, header_pairs
 from plait.wire.errors import NameInvalid, NotFound, PlaitError, SettingInvalid, TimedOut, WrongKind
-from plait.wire.reply_queues import REPLY_QUEUE_SETTINGS, reply_queue_name
+from plait.wire.reply_queues import (
+    NAMESPACE_HEADER,
+    REPLY_QUEUE_SETTINGS,
+    local_reply_queue,
+    namespace_prefix,
+    reply_queue_name,
+)
 
 if TYPE_CHECKING:
     from plait.client.client import Client
@@ -32,19 +38,16 @@ class RequestFailed(PlaitError):
 
 
 class Replies:
-    """Matches replies to one client's requests, and sends that client's replies.
+    """Sends one client's requests and replies.
 
-    The reply queue is not exclusive: an exclusive queue would be deleted, with its replies, on every reconnect.
+    A reply queue has the namespace prefix of the request queue, since the responder may reach nothing else.
     """
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._connection = client._connection
-        self._name = ""
-        self._ready: Future[None] | None = None
-        """Resolves when the reply queue exists. None while no task is listening."""
         self._requests = 0
-        self._waiting: dict[str, Future[Received]] = {}
+        self._queues: dict[str, _ReplyQueue] = {}  # by prefix
         self._targets: dict[str, Queue] = {}  # least recently used first
 
     async def request(self, queue: Queue, message: Message, timeout_s: float) -> Received:
@@ -55,17 +58,25 @@ class Replies:
             raise TypeError(f"request() sets {min(reserved)} itself; omit it, or use publish()")
         self._requests += 1
         correlation_id = str(self._requests)
-        future = self._waiting[correlation_id] = Future()
+        namespace = self._connection.namespace
+        if namespace:
+            message.headers = (*header_pairs(message.headers, {}), (NAMESPACE_HEADER, namespace.encode()))
+        prefix = "" if namespace else namespace_prefix(queue.name)
+        if (replies := self._queues.get(prefix)) is None:
+            replies = self._queues[prefix] = _ReplyQueue(self._client, prefix)
+        future = replies.waiting[correlation_id] = Future()
         try:
             with anyio.move_on_after(timeout_s) as scope:
-                await self._start().wait()
+                await replies.start().wait()
                 await self._connection.wait_until_up(timeout_s)  # a buffered request would outlive its timeout
                 ttl_s = max(0.001, scope.deadline - anyio.current_time())
-                message.delivery.update({"reply_to": self._name, "correlation_id": correlation_id, "ttl_s": ttl_s})
+                message.delivery.update(
+                    {"reply_to": replies.name, "correlation_id": correlation_id, "ttl_s": ttl_s}
+                )
                 await queue.publish_many([message])
                 return await future.wait()
         finally:
-            del self._waiting[correlation_id]
+            del replies.waiting[correlation_id]
         raise TimedOut(
             f"No reply from queue {queue.name!r} within {timeout_s:g} s. A consumer may have started on the "
             "request. Check that a worker is running, or increase `timeout_s`."
@@ -73,9 +84,10 @@ class Replies:
 
     async def reply(self, request: Received, message: Message) -> bool:
         """Publish `message` to the reply queue of `request`. Return False if there is no such queue."""
-        name = request.reply_to
-        if not name:
+        if not request.reply_to:
             return False
+        requester_namespace = request.headers.get(NAMESPACE_HEADER, b"").decode(errors="replace")
+        name = local_reply_queue(request.reply_to, requester_namespace, self._connection.namespace)
         message.delivery["correlation_id"] = request.correlation_id
         try:
             target = self._targets.pop(name, None) or await self._client.queue(name, create=False)
@@ -97,10 +109,27 @@ class Replies:
                 accumulators.pop(name).close()
             del self._targets[name]
 
-    def _start(self) -> Future[None]:
+
+class _ReplyQueue:
+    """Consumes one reply queue, and matches its replies to waiting requests.
+
+    The queue is not exclusive: an exclusive queue would be deleted, with its replies, on every reconnect.
+    """
+
+    def __init__(self, client: Client, prefix: str) -> None:
+        self.name = ""
+        self.waiting: dict[str, Future[Received]] = {}
+        self._client = client
+        self._connection = client._connection
+        self._prefix = prefix
+        self._ready: Future[None] | None = None
+        """Resolves when the reply queue exists. None while no task is listening."""
+
+    def start(self) -> Future[None]:
         self._connection.check_usable()
         if self._ready is None:
-            self._name = reply_queue_name(self._client.user, self._connection.environment.random.getrandbits(96))
+            random_bits = self._connection.environment.random.getrandbits(96)
+            self.name = self._prefix + reply_queue_name(self._client.user, random_bits)
             self._ready = Future()
             self._connection.spawn(self._listen)
         return self._ready
@@ -113,7 +142,7 @@ class Replies:
         try:
             while True:
                 try:
-                    queue = await self._client.queue(self._name, **REPLY_QUEUE_SETTINGS)
+                    queue = await self._client.queue(self.name, **REPLY_QUEUE_SETTINGS)
                     async with queue.consume() as consumer:
                         self._ready.resolve(None)
                         async for reply in consumer:
@@ -128,13 +157,13 @@ class Replies:
                 await anyio.sleep(backoff.next_s())
         finally:
             self._ready.reject(failure)
-            for future in self._waiting.values():
+            for future in self.waiting.values():
                 future.reject(failure)
             self._ready = None
 
     def _on_reply(self, reply: Leased) -> None:
         reply.ack_soon()
-        future = self._waiting.get(reply.correlation_id)
+        future = self.waiting.get(reply.correlation_id)
         if future is None:  # late or duplicate
             return
         if (error := reply.headers.get(ERROR_HEADER)) is None:

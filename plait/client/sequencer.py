@@ -222,6 +222,12 @@ class Sequencer:
         self._requeue_retries()
         return outcomes
 
+    def fail_waiting(self, error: PlaitError) -> list[Outcome]:
+        """Fail the batches that wait to be sent, because `error` rules out sending them."""
+        waiting, self._waiting = self._waiting, deque()
+        self._gap = self._gap or any(batch.sequence is not None for batch in waiting)
+        return [Outcome(batch, None, _unknown(batch, error) if batch.maybe_stored else error) for batch in waiting]
+
     def next_time_s(self, now_s: float) -> float | None:
         """Return the next deadline or retry time, if any."""
         times = [batch.deadline_s for batch in self._in_flight if not batch.failed]
@@ -259,7 +265,7 @@ class Sequencer:
             batch.maybe_stored = True
             return None if self._idempotent else error
         if not error.retriable:  # an earlier attempt may still have succeeded
-            return _unknown(batch) if batch.maybe_stored else error
+            return _unknown(batch, error) if batch.maybe_stored else error
         self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_MIN_S))
         return None
 
@@ -292,7 +298,13 @@ def _too_late_to_retry(batch: Batch, now_s: float) -> bool:
     return refused and batch.deadline_s - now_s < LAST_TRY_S
 
 
-def _unknown(batch: Batch) -> OutcomeUnknown:
+def _unknown(batch: Batch, cause: PlaitError | None = None) -> OutcomeUnknown:
+    if cause is not None:
+        return OutcomeUnknown(
+            f"A batch of {batch.count} records got no response: it may or may not be stored. Retrying "
+            f"failed: {cause.message}",
+            records=batch.count,
+        )
     return OutcomeUnknown(
         f"A batch of {batch.count} records got no response: it may or may not be stored. Publish it "
         "again only if duplicates are acceptable, or use an idempotent producer with a longer deadline.",

@@ -27,9 +27,11 @@ class GrantPermissions(Request):
 
 @dataclass(slots=True)
 class RevokePermissions(GrantPermissions):
-    """Remove patterns, or all in the namespace if none is given."""
+    """Remove patterns."""
 
     KIND = 96
+    everything: bool
+    """Whether to remove all patterns in the namespace, whichever are given."""
 
 
 @dataclass(slots=True)
@@ -56,7 +58,7 @@ class DeleteNamespace(Request):
 _PATTERNS = texts(PATTERNS_MAX)
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("GRANT", GrantPermissions, NAME, NAME, _PATTERNS, _PATTERNS, _PATTERNS),
-    request("REVOKE", RevokePermissions, NAME, NAME, _PATTERNS, _PATTERNS, _PATTERNS),
+    request("REVOKE", RevokePermissions, NAME, NAME, _PATTERNS, _PATTERNS, _PATTERNS, boolean),
     request("CREATE_NAMESPACE", CreateNamespace, NAME, boolean),
     request("NAMESPACES", ListNamespaces),
     request("DELETE_NAMESPACE", DeleteNamespace, NAME),

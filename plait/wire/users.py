@@ -8,6 +8,7 @@ from typing import Any
 from plait.wire.fields import NAME, Layout, boolean, text
 from plait.wire.requests import Request, request
 
+SET_ADMINISTRATOR = 89
 AUTHENTICATE = 90
 CREATE_USER = 91
 LIST_USERS = 92
@@ -49,6 +50,13 @@ class SetPassword(Request):
 
 
 @dataclass(slots=True)
+class SetAdministrator(Request):
+    KIND = SET_ADMINISTRATOR
+    name: str
+    administrator: bool
+
+
+@dataclass(slots=True)
 class DeleteUser(Request):
     KIND = DELETE_USER
     name: str
@@ -59,5 +67,6 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("CREATE_USER", CreateUser, NAME, text(), boolean),
     request("LIST_USERS", ListUsers),
     request("SET_PASSWORD", SetPassword, NAME, text()),
+    request("SET_ADMINISTRATOR", SetAdministrator, NAME, boolean),
     request("DELETE_USER", DeleteUser, NAME),
 )

@@ -156,7 +156,7 @@ class Worker:
         self,
         address: str | Sequence[str] = "127.0.0.1:4150",
         *,
-        namespace: str = "",
+        namespace: str | None = "",
         drain_timeout_s: Duration = DRAIN_TIMEOUT_S,
         backend: Literal["asyncio", "trio"] = "asyncio",
     ) -> None:

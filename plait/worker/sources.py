@@ -17,6 +17,10 @@ from plait.wire.filters import Filter
 from plait.wire.names import NAME_BYTES_MAX
 
 DEAD_LETTER_SUFFIX = ".dead"
+TARGET_MISSING = "dead_letter_missing"
+"""A flag in a source's description. A worker that logs in relies on it, because looking up the dead-letter queue
+without a permission on it would be logged as a refusal.
+"""
 
 
 class Declared(NamedTuple):
@@ -38,8 +42,11 @@ class QueueSource:
     async def declare(self, client: Client) -> Declared:
         """Create the queue if needed, and give it a dead-letter queue if it has none."""
         queue = await client.queue(self.name, **self.settings)
-        await _create_if_missing(client, queue.settings.get("dead_letter") or self.dead_letter)
-        if not queue.settings.get("dead_letter"):
+        if target := queue.settings.get("dead_letter"):
+            if not client.user or (await client.describe(self.name)).details.get(TARGET_MISSING):
+                await _create_if_missing(client, target)
+        else:
+            await _create_if_missing(client, self.dead_letter)
             with _explain_refusal(self):
                 await queue.change(dead_letter=self.dead_letter)
         return Declared(queue, queue.settings)
@@ -65,8 +72,14 @@ class SubscriptionSource:
         topic = await client.topic(self.topic)
         options: dict[str, Any] = {"from_": self.from_, "filter": self.filter}
         settings = (await topic.create_subscription(self.name, **options))["settings"]
-        await _create_if_missing(client, settings.get("dead_letter") or self.dead_letter)
-        if not settings.get("dead_letter"):
+        if target := settings.get("dead_letter"):
+            if not client.user or any(
+                each["subscription"] == self.name and each.get(TARGET_MISSING)
+                for each in await topic.subscriptions()
+            ):
+                await _create_if_missing(client, target)
+        else:
+            await _create_if_missing(client, self.dead_letter)
             with _explain_refusal(self):
                 settings = (await topic.change_subscription(self.name, dead_letter=self.dead_letter))["settings"]
         return Declared(topic.shared_subscription(self.name), settings)

@@ -29,6 +29,10 @@ def test_grant_revoke_and_namespace_commands(tmp_path):
         code, output = cli(broker, "publish", "jobs", "hello", **ann)
         assert (code, "no write permission on 'jobs' in namespace 'shop'" in output) == (1, True)
         assert "hello" in cli(broker, "consume", "jobs", **ann)[1]
+        assert "shop" not in cli(broker, "user", "revoke", "ann", "--namespace", "shop")[1]
+        for command, code in (("promote", 0), ("demote", 1)):
+            assert cli(broker, "user", command, "ann")[0] == 0
+            assert cli(broker, "user", "list", **ann)[0] == code
 
 
 async def test_nodes_that_forward_requests_enforce_and_revoke(tmp_path):
@@ -50,3 +54,18 @@ async def test_nodes_that_forward_requests_enforce_and_revoke(tmp_path):
                     await admin.revoke("ann")
                     with trio.fail_after(WAIT_S), pytest.raises(plait.PermissionDenied):
                         await anext(consumer)
+
+            async def change(address):
+                async with plait.connect(address, **ADMIN) as client:
+                    for number in range(5):
+                        await client.revoke("ann", read=f"{address}/{number}")
+                        await client.grant("ann", write=f"{address}/{number}")
+
+            addresses = cluster.addresses.split(",")
+            patterns = sorted(f"{address}/{number}" for address in addresses for number in range(5))
+            await admin.grant("ann", read=patterns)
+            async with trio.open_nursery() as nursery:
+                for address in addresses:
+                    nursery.start_soon(change, address)
+            [held] = (await admin.users())[1]["permissions"]
+            assert (held["read"], sorted(held["write"])) == ([], patterns), "no concurrent change is lost"

@@ -62,6 +62,10 @@ class SessionUsers:
         self._guard.log("change a password", name)
         return self._broker.users.set_password(name, password_hash)
 
+    def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
+        self._guard.administer("promote a user" if administrator else "demote a user", name)
+        return self._broker.users.set_administrator(name, administrator)
+
     def delete(self, name: str) -> Promise[None]:
         self._guard.administer("delete a user", name)
         return self._broker.users.delete(name)
@@ -76,9 +80,9 @@ class SessionPermissions:
         self._guard.administer("grant permissions", user, **asdict(grant))
         return self._broker.permissions.grant(user, grant)
 
-    def revoke(self, user: str, grant: Grant) -> Promise[list[Grant]]:
-        self._guard.administer("revoke permissions", user, **asdict(grant))
-        return self._broker.permissions.revoke(user, grant)
+    def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
+        self._guard.administer("revoke permissions", user, **asdict(grant), everything=everything)
+        return self._broker.permissions.revoke(user, grant, everything)
 
     def namespaces(self) -> Promise[list[NamespaceInfo]]:
         self._guard.require_administrator("list namespaces")

@@ -9,7 +9,7 @@ from node.broker.access.localize import localize
 from node.broker.access.namespace import Namespace
 from node.broker.consumer import Attachment
 from node.broker.requests import map_result
-from plait.wire.errors import PermissionDenied
+from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
 from plait.wire.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
 from replication.runtime.actor import Promise
@@ -17,6 +17,7 @@ from replication.runtime.actor import Promise
 T = TypeVar("T")
 NAMES_CACHED = 1_024
 """Maximum allowed names that a session caches for each right."""
+GRANT_ADVICE = "ask an administrator to add it with `plait user grant`"
 
 
 class Guard:
@@ -51,19 +52,23 @@ class Guard:
         """Return the key of a queue or topic on which the user has any right."""
         key = self.names.qualify(name)
         if not self.may(key, *RIGHTS):
-            self.refuse(f"read, write or configure permission on {self._describe(key)}")
+            self._refuse_name("read, write or configure", key)
         return key
 
     def shared_key(self, right: Right, kind: str, name: str) -> str:
         """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
         key = self.names.qualify(name)
         if not self.may_share(right, key):
-            self.refuse(f"{right} permission in the namespace of {kind} {self._describe(key)}")
+            self.refuse(
+                f"{right} permission on any name in {self._describe_namespace(key)}, which {kind} "
+                f"{name!r:.300} belongs to",
+                f"connect with a namespace in which the user may {right}, or {GRANT_ADVICE}",
+            )
         return key
 
     def require(self, right: Right, key: str) -> None:
         if not self.may(key, right):
-            self.refuse(f"{right} permission on {self._describe(key)}")
+            self._refuse_name(right, key)
 
     def require_login(self) -> None:
         if not self.user and self._control.enforced():
@@ -76,7 +81,8 @@ class Guard:
 
     def require_administrator(self, action: str) -> None:
         if not self.unrestricted:
-            self.refuse(f"administrator permission, which is needed to {action}")
+            advice = "ask an administrator to do it, or to run `plait user promote`"
+            self.refuse(f"administrator permission, which is needed to {action}", advice)
 
     def administer(self, action: str, target: object = "", **fields: object) -> None:
         """Check and log a change to the cluster."""
@@ -110,9 +116,12 @@ class Guard:
     def may_share(self, right: Right, key: str) -> bool:
         return self.unrestricted or (self.names.owner(key)[0], right) in self._control.rules(self.user)
 
-    def refuse(self, missing: str) -> NoReturn:
+    def refuse(self, missing: str, advice: str = GRANT_ADVICE) -> NoReturn:
+        """Raise PermissionDenied, or AuthenticationFailed if the user was deleted."""
+        if self.user and self.catalogue.definitions.users.get(self.user) is None:
+            raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
         if self.user:
-            reason = f"user {self.user!r} has no {missing}; an administrator can add it with `plait user grant`"
+            reason = f"user {self.user!r} has no {missing}; {advice}"
         else:
             reason = "this cluster requires a login; connect with a user and password"
         self._control.log_refusal(self.user, f"no {missing}")
@@ -156,10 +165,10 @@ class Guard:
     def _forget_poll(self, promise: Promise[Any]) -> None:
         self._polls.pop(promise, None)
 
-    def _read_error(self, key: str) -> PermissionDenied | None:
+    def _read_error(self, key: str) -> PlaitError | None:
         try:
             self.require("read", key)
-        except PermissionDenied as error:
+        except (PermissionDenied, AuthenticationFailed) as error:
             return error
         return None
 
@@ -167,6 +176,16 @@ class Guard:
         pinned = parse_pinned(key)
         return self.names.owner(key if pinned is None else pinned.name)
 
-    def _describe(self, key: str) -> str:
-        namespace, name = self._owner(key)
-        return f"{name!r:.300} in " + (f"namespace {namespace!r}" if namespace else "the default namespace")
+    def _refuse_name(self, rights: str, key: str) -> NoReturn:
+        if reply_queue_owner(key) == user_tag(self.user) and not self.may_share("write", key):
+            self.refuse(f"write permission in {self._describe_namespace(key)}, which a request needs")
+        self.refuse(f"{rights} permission on {self._owner(key)[1]!r:.300} in {self._describe_namespace(key)}")
+
+    def _describe_namespace(self, key: str) -> str:
+        if namespace := self._owner(key)[0]:
+            return f"namespace {namespace!r}"
+        if (
+            self.names.name
+        ):  # errors omit the prefix, so a grant of the name in the default namespace would not help
+            return f"the unregistered namespace {self.names.name!r}"
+        return "the default namespace"

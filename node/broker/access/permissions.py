@@ -6,17 +6,10 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-import trio
-
 from cluster.auth.patterns import join_rules, split_rules
-from cluster.auth.users import Permissions
 from cluster.exchanges.virtual_hosts import VirtualHost
-from cluster.model.definition_commands import (
-    ClearPermissions,
-    CreateVirtualHost,
-    DeleteVirtualHost,
-    SetPermissions,
-)
+from cluster.model.account_commands import ChangePermissions
+from cluster.model.definition_commands import ClearPermissions, CreateVirtualHost, DeleteVirtualHost
 from cluster.model.names import check_namespace
 from node.broker.access.control import RIGHTS
 from node.broker.access.namespace import ESCAPE
@@ -63,7 +56,6 @@ class PermissionAdmin:
     def __init__(self, metadata: Metadata, tasks: Tasks) -> None:
         self._metadata = metadata
         self._tasks = tasks
-        self._changing = trio.Lock()  # a change reads the patterns and then replaces them
 
     def grants_of(self, user: str) -> list[Grant]:
         """Return a user's permissions from the local catalogue."""
@@ -77,9 +69,9 @@ class PermissionAdmin:
         """Add patterns, registering the namespace if that adopts nothing. Return all the user's permissions."""
         return spawn_request(self._tasks, "grant", self._grant(user, grant))
 
-    def revoke(self, user: str, grant: Grant) -> Promise[list[Grant]]:
-        """Remove patterns, or all in the namespace if none is given. Return the user's remaining permissions."""
-        return spawn_request(self._tasks, "revoke", self._revoke(user, grant))
+    def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
+        """Remove the given patterns, or `everything` in the namespace. Return the user's remaining permissions."""
+        return spawn_request(self._tasks, "revoke", self._revoke(user, grant, everything))
 
     def namespaces(self) -> Promise[list[NamespaceInfo]]:
         return spawn_request(self._tasks, "namespaces", self._namespaces())
@@ -95,46 +87,27 @@ class PermissionAdmin:
     async def _grant(self, user: str, grant: Grant) -> list[Grant]:
         if not join_rules([*grant.read, *grant.write, *grant.configure]):
             raise BadRequest("a grant needs a read, write or configure pattern, such as '*'; nothing was changed")
-        async with self._changing:
-            await self._find_user(user)
-            if grant.namespace:
-                await self._create_namespace(grant.namespace, False)
-            host, held = self._held(user, grant.namespace)
-            rules: dict[str, list[str]] = {right: [*held[right], *getattr(grant, right)] for right in RIGHTS}
-            return await self._store(user, host, rules)
+        await self._find_user(user)
+        if grant.namespace:
+            await self._create_namespace(grant.namespace, False)
+        return await self._change(user, grant, remove=False)
 
-    async def _revoke(self, user: str, grant: Grant) -> list[Grant]:
-        async with self._changing:
-            await self._find_user(user)
-            host, held = self._held(user, grant.namespace)
-            if not (grant.read or grant.write or grant.configure):
-                return await self._store(user, host, {right: [] for right in RIGHTS})
-            for right in RIGHTS:
-                for rule in dict.fromkeys(getattr(grant, right)):
-                    if rule not in held[right]:
-                        raise NotFound(
-                            f"user {user!r} has no {right} pattern {rule!r:.100} in this namespace, only "
-                            f"{held[right]}; nothing was changed: revoke a pattern exactly as it was granted"
-                        )
-                    held[right].remove(rule)
-            return await self._store(user, host, held)
+    async def _revoke(self, user: str, grant: Grant, everything: bool) -> list[Grant]:
+        await self._find_user(user)
+        if not everything:
+            return await self._change(user, grant, remove=True)
+        await self._metadata.submit_nowait(ClearPermissions(self._host(grant.namespace).name, user, 0)).wait()
+        return self.grants_of(user)
 
     async def _find_user(self, user: str) -> None:
         await self._metadata.read_barrier()
         if self._metadata.catalogue.definitions.users.get(user) is None:
             raise NotFound(f"there is no user {user!r:.300}; nothing was changed: create the user first")
 
-    def _held(self, user: str, namespace: str) -> tuple[str, dict[str, list[str]]]:
-        host = self._host(namespace).name
-        held = self._metadata.catalogue.definitions.users.permissions(user, host) or Permissions("", "", "")
-        return host, {right: split_rules(getattr(held, right)) for right in RIGHTS}
-
-    async def _store(self, user: str, host: str, rules: dict[str, list[str]]) -> list[Grant]:
-        configure, write, read = (join_rules(rules[right]) for right in ("configure", "write", "read"))
-        if configure or write or read:
-            await self._metadata.submit_nowait(SetPermissions(host, user, configure, write, read, 0)).wait()
-        else:
-            await self._metadata.submit_nowait(ClearPermissions(host, user, 0)).wait()
+    async def _change(self, user: str, grant: Grant, remove: bool) -> list[Grant]:
+        configure, write, read = map(join_rules, (grant.configure, grant.write, grant.read))
+        command = ChangePermissions(self._host(grant.namespace).name, user, remove, configure, write, read, 0)
+        await self._metadata.submit_nowait(command).wait()
         return self.grants_of(user)
 
     async def _namespaces(self) -> list[NamespaceInfo]:

@@ -74,7 +74,10 @@ def revoke(
     """
 
     async def work(client: Client) -> None:
-        _report(options, name, await client.revoke(name, read=read, write=write, configure=configure))
+        if read or write or configure:
+            _report(options, name, await client.revoke(name, read=read, write=write, configure=configure))
+        else:
+            _report(options, name, await client.revoke(name))
 
     return with_client(options, work)
 

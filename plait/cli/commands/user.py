@@ -98,6 +98,40 @@ def passwd(
 
 
 @app.command
+def promote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Make a user an administrator, who may do everything.
+
+    Parameters
+    ----------
+    name
+        User name.
+    """
+
+    async def work(client: Client) -> None:
+        await client.set_administrator(name, True)
+        _report(options, {"promoted": name}, f"user {name} is an administrator")
+
+    return with_client(options, work)
+
+
+@app.command
+def demote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Limit an administrator to the permissions that it was granted.
+
+    Parameters
+    ----------
+    name
+        User name.
+    """
+
+    async def work(client: Client) -> None:
+        await client.set_administrator(name, False)
+        _report(options, {"demoted": name}, f"user {name} is not an administrator")
+
+    return with_client(options, work)
+
+
+@app.command
 def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
     """Delete a user with its permissions, and close its connections.
 
