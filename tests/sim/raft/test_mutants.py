@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import warnings
+from collections.abc import Callable
+from dataclasses import replace
 from itertools import chain
 
 import pytest
@@ -14,7 +17,7 @@ from tests.sim.raft import script
 from tests.sim.raft.mutants import MUTANTS
 from tests.sim.raft.mutants.cli import seed_count
 from tests.sim.raft.mutants.first_seeds import FIRST_SEEDS
-from tests.sim.raft.mutants.hunt import differs, hunt, hunt_nothing, shown_by
+from tests.sim.raft.mutants.hunt import Hunt, differs, hunt, hunt_nothing, shown_by
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit, on
 from tests.sim.raft.mutants.validity import caught, undefined_names
 from tests.sim.raft.run import Run
@@ -22,8 +25,12 @@ from tests.unit.node.dispatch import test_soft_lease_mutants
 from tests.unit.node.state import test_transactions_mutants
 
 SAMPLE = {"log written and not synced", "a delivery counts twice", "delayed messages come at once"}
-"""Mutants of whole nodes that scripts/test runs. Those of the Raft core take milliseconds, so it runs them all."""
-QUICK = [mutant for mutant in MUTANTS if mutant.layer in (Layer.CORES, Layer.SCRIPTS) or mutant.name in SAMPLE]
+"""Mutants of whole nodes that scripts/test runs. It also runs all Raft core mutants and directed tests."""
+QUICK = [
+    mutant
+    for mutant in MUTANTS
+    if mutant.layer in (Layer.CORES, Layer.SCRIPTS) or mutant.directed or mutant.name in SAMPLE
+]
 MUTANTS_LEAST = 40
 
 
@@ -40,7 +47,32 @@ def test_mutant_still_applies(mutant: Mutant) -> None:
 def test_mutant_is_caught(mutant: Mutant) -> None:
     known = [FIRST_SEEDS[mutant.name]] if mutant.name in FIRST_SEEDS else []
     hunted = hunt(mutant, chain(known, range(seed_count(mutant.layer))))
-    assert hunted.check or shown_by(mutant), hunted.crash or f"it survives {hunted.seeds} seeds: {mutant.does}"
+    tried = mutant.directed.__name__ if mutant.directed else f"{hunted.seeds} seeds"
+    assert not hunted.without, f"{tried} fails without the mutant, too"
+    assert hunted.check or shown_by(mutant), hunted.crash or f"it survives {tried}: {mutant.does}"
+    if hunted.seed not in (-1, FIRST_SEEDS.get(mutant.name, 0)):
+        warnings.warn(f'update first_seeds.py: "{mutant.name}": {hunted.seed:_},', stacklevel=1)
+
+
+def test_new_seed_is_reported_in_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(globals(), "hunt", lambda mutant, seeds: Hunt(mutant.name, "a check", seed=1_234))
+    with pytest.warns(UserWarning, match='update first_seeds.py: "moved": 1_234,'):
+        test_mutant_is_caught(Mutant("moved", (), "Nothing.", ()))
+
+
+@pytest.mark.parametrize(
+    ("directed", "message"),
+    [
+        (lambda: None, "it survives"),
+        (lambda: Promise().result(), "fails without the mutant"),
+        (lambda: Run(0).run(), "NameError"),
+    ],
+)
+def test_directed_test_must_fail_an_assertion_only_with_its_mutant(
+    directed: Callable[[], None], message: str
+) -> None:
+    with pytest.raises(AssertionError, match=message):
+        test_mutant_is_caught(replace(crashing("gone"), directed=directed))
 
 
 def crashing(expression: str, layer: Layer = Layer.CORES) -> Mutant:
@@ -89,6 +121,9 @@ def test_assertion_after_a_logged_crash_does_not_count_as_caught() -> None:
 
     with pytest.raises(pytest.fail.Exception, match="AttributeError"), caught(Mutant("none", (), "Nothing.", ())):
         check()
+    hunted = hunt(Mutant("none", (), "Nothing.", (), directed=check), [])
+    assert not hunted.check
+    assert "AttributeError" in hunted.crash
 
 
 def test_mutant_names_are_unique_and_references_to_them_resolve() -> None:

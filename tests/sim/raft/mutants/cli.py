@@ -45,7 +45,7 @@ def main() -> int:
     found = _run([*jobs, *sound], options.jobs)
     if options.remember:
         _remember(
-            {hunted.name: hunted.seed for job in jobs if (hunted := found[job]).check and not hunted.without}
+            {hunted.name: hunted.seed for job in jobs if (hunted := found[job]).seed >= 0 and not hunted.without}
         )
     return _report(mutants, [found[job] for job in jobs], [found[job] for job in sound])
 
@@ -117,13 +117,14 @@ def _report(mutants: Sequence[Mutant], found: Sequence[Hunt], sound: Sequence[Hu
     print()
     survivors = [hunted for hunted in found if not hunted.check and not hunted.scenarios]
     rejected = sum(bool(hunted.reference) for hunted in found)
-    doubtful = [hunted for hunted in found if hunted.without]
+    doubtful = [hunted for hunted in found if hunted.check and hunted.without]
     caught = len(found) - len(survivors) - len(doubtful)
     print(f"{len(found)} mutants, {caught} caught; the reference model, too, rejects what {rejected} of them did")
     for hunted in survivors:
         print(f"ONLY CRASHES: {hunted.name}: {hunted.crash}" if hunted.crash else f"SURVIVES: {hunted.name}")
     for hunted in doubtful:
-        print(f"NOT SHOWN: {hunted.name}: seed {hunted.seed} fails without it, too: {hunted.without}")
+        what = f"seed {hunted.seed}" if hunted.seed >= 0 else "its directed test"
+        print(f"NOT SHOWN: {hunted.name}: {what} fails without it, too: {hunted.without}")
     broken = [each for each in sound if each.check]
     for each in broken:
         print(f"BROKEN without a mutant: seed {each.seed}: {each.found}")
@@ -139,6 +140,8 @@ def _row(mutant: Mutant, hunted: Hunt) -> tuple[str, ...]:
     seeds, inputs = f"{hunted.seeds:,}", f"{hunted.inputs:,}"
     if not hunted.check:
         return (mutant.name, bugs, "its scenarios" if scenarios else "NOTHING", "", seeds, inputs, "", scenarios)
+    if mutant.directed:
+        return (mutant.name, bugs, hunted.check, "", "", "", "", scenarios)
     caught = hunted.check if mutant.layer is Layer.CORES else f"{mutant.layer.value}: {hunted.check}"
     return (mutant.name, bugs, caught, str(hunted.seed), seeds, inputs, hunted.reference or "nothing", scenarios)
 

@@ -1,4 +1,4 @@
-"""Runs one mutant over a range of seeds, and prints the check that caught it as JSON.
+"""Runs one mutant over a range of seeds or against its directed test, and prints the check that caught it as JSON.
 
 python -m tests.sim.raft.mutants.hunt NAME FIRST LAST
 """
@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+
+from structlog.testing import capture_logs
 
 from tests.sim.cluster.layers import run_any
 from tests.sim.cluster.plan import draw
@@ -34,6 +36,7 @@ class Hunt:
     found: str = ""
     """What it said."""
     seed: int = -1
+    """The seed that caught it, or -1 if none did."""
     seeds: int = 0
     """That were run."""
     inputs: int = 0
@@ -50,6 +53,12 @@ class Hunt:
 
 def hunt(mutant: Mutant, seeds: Iterable[int], *, reference: bool = False) -> Hunt:
     """Run it until it is caught; `reference`: have the reference model judge the trace of that seed."""
+    if mutant.directed:
+        with on(mutant):
+            hunted = _run_directed(mutant.name, mutant.directed)
+        sound = _run_directed("", mutant.directed)
+        hunted.without = sound.crash or sound.found
+        return hunted
     if mutant.workload:
         seeds = (seed for seed in seeds if draw(seed, mutant.layer.value).shape.workload == mutant.workload)
     with on(mutant):
@@ -75,6 +84,19 @@ def shown_by(mutant: Mutant) -> list[str]:
 def hunt_nothing(layer: Layer, seeds: Iterable[int], kinds: tuple[str, ...] = ()) -> Hunt:
     """The same without any bug."""
     return _run("", layer, kinds, seeds, reference=False)
+
+
+def _run_directed(name: str, test: Callable[[], None]) -> Hunt:
+    hunted = Hunt(name)
+    with capture_logs() as logs:
+        try:
+            test()
+        except AssertionError as error:
+            hunted.check, hunted.found = test.__name__, repr(error)
+        except Exception as error:
+            return Hunt(name, crash=repr(error))
+    crash = crash_in(repr(line.get("exc_info")) for line in logs)
+    return Hunt(name, crash=crash) if crash else hunted
 
 
 def _run(name: str, layer: Layer, kinds: tuple[str, ...], seeds: Iterable[int], reference: bool) -> Hunt:
@@ -135,7 +157,7 @@ def main() -> None:
         mutant = next(mutant for mutant in MUTANTS if mutant.name == name)
         found = hunt(mutant, seeds, reference=True)
         found.scenarios = shown_by(mutant)
-        if found.check:
+        if found.seed >= 0:
             found.without = hunt_nothing(mutant.layer, [found.seed], mutant.kinds).found
     print(json.dumps(asdict(found)))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import ast
 import inspect
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
@@ -72,6 +72,8 @@ class Mutant:
     """Of faults, in whole nodes; (): as the seed says."""
     workload: str = ""
     """In the layer of queues: seeds that have another one are passed over."""
+    directed: Callable[[], None] | None = None
+    """A deterministic test that must catch it, run instead of seeds. For bugs that need rare timing."""
 
 
 @contextmanager

@@ -7,6 +7,7 @@ from node.state import producers
 from replication.group import driver, replica_log
 from replication.storage import wal
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+from tests.unit.node.partition import test_producer_retries
 
 MUTANTS = (
     Mutant(
@@ -83,6 +84,7 @@ MUTANTS = (
             ),
         ),
         Layer.BROKERS,
+        directed=test_producer_retries.test_resent_batch_is_stored_once_and_gets_its_original_offset,
     ),
     Mutant(
         "producers not in the snapshot",

@@ -8,6 +8,7 @@ from node.coordinator.transaction_coordinator import TransactionCoordinator
 from node.partition.fetch import FetchHandler
 from node.state.transactions import Transactions
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+from tests.unit.node.coordinator import test_transaction_coordinator
 
 MUTANTS = (
     Mutant(
@@ -56,8 +57,7 @@ MUTANTS = (
         "A partition that could not be told what a transaction comes to never hears of it.",
         (edit(TransactionCoordinator._on_notified, ("self._retries.append((key, group))", "pass")),),
         Layer.QUEUES,
-        kinds=("partition", "bridge", "one way"),
-        workload="transactions",
+        directed=test_transaction_coordinator.test_failed_marker_is_resent_until_it_is_confirmed,
     ),
     Mutant(
         "a new coordinator carries out nothing",
@@ -65,6 +65,6 @@ MUTANTS = (
         "What was decided and not told everywhere when its leader died stays so.",
         (edit(TransactionCoordinator.on_role_change, ("self.post(name, always=True)", "pass")),),
         Layer.QUEUES,
-        workload="transactions",
+        directed=test_transaction_coordinator.test_new_leader_finishes_a_decided_transaction,
     ),
 )
