@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 FIRST_SEEDS: dict[str, int] = {
-    "term never written": 8,
+    "term never written": 15,
     "log of the candidate not looked at: term": 25,
     "log of the candidate not looked at: index": 8,
     "vote counted twice": 8,
