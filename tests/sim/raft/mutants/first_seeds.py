@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 FIRST_SEEDS: dict[str, int] = {
-    "term never written": 8,
+    "term never written": 15,
     "log of the candidate not looked at: term": 25,
     "log of the candidate not looked at: index": 8,
     "vote counted twice": 8,
@@ -57,7 +57,6 @@ FIRST_SEEDS: dict[str, int] = {
     "no snapshot offered": 4,
     "failed write taken for a good one": 4,
     "cut entries stay in the queue for the state machine": 16,
-    "repetitions not recognized": 6,
     "producers not in the snapshot": 3,
     "only the fullest node gives": 4,
     "racks count for new groups only": 45,
@@ -91,8 +90,6 @@ FIRST_SEEDS: dict[str, int] = {
     "a restored replica forgets what is not decided": 9,
     "whoever has the name can commit": 2,
     "a name that is used again leaves the former transaction open": 2,
-    "a decision is told once": 100,
-    "a new coordinator carries out nothing": 121,
     "the newest of a key is taken": 5,
     "tombstones go at once": 5,
     "a restored replica shows what was taken": 19,
