@@ -130,7 +130,7 @@ def _start(folder: Path) -> BrokerProcess:
     home = os.path.dirname(os.path.dirname(os.path.abspath(plait.__file__)))
     path = os.pathsep.join(part for part in (home, os.environ.get("PYTHONPATH", "")) if part)
     options = ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready)]
-    options += ["--amqp", "127.0.0.1:0"]
+    options += ["--amqp", "127.0.0.1:0", "--max-record-bytes", "1MiB"]  # AMQP would raise the default
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *options],
