@@ -56,14 +56,6 @@ def advance(session: Session, channel: int, command: Command) -> None:
         _open(session, command)
 
 
-async def update_secret(session: Session, method: methods.ConnectionUpdateSecret) -> None:
-    try:
-        await session.login.check_password(session.user, method.new_secret.decode(errors="replace"))
-    except AuthenticationFailed:
-        raise AmqpError(Code.NOT_ALLOWED, "New secret was refused") from None
-    session.send(methods.ConnectionUpdateSecretOk())
-
-
 async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
     session.product = method.client_properties.get("product")
     capabilities = method.client_properties.get("capabilities")

@@ -279,7 +279,8 @@ class Session:
         elif number:
             self._open_channel(number, command)
         elif isinstance(command, methods.ConnectionUpdateSecret):
-            self.run_exclusively(handshake.update_secret, command)
+            # Passwords do not expire, so the secret is ignored, as RabbitMQ does for its own users.
+            self.send(methods.ConnectionUpdateSecretOk())
         elif not isinstance(command, methods.ConnectionBlocked | methods.ConnectionUnblocked):
             raise AmqpError(Code.CHANNEL_ERROR, "unexpected method in connection state running")
 
