@@ -57,7 +57,7 @@ def read_junit(element: ElementTree.Element, prefix: str = "") -> Results:
     results: Results = {}
     for child in element:
         name = child.get("name", "")
-        if child.tag == "testsuite":
+        if child.tag in ("testsuite", "undefined"):  # Node.js writes the latter for a suite that timed out
             results |= read_junit(child, prefix if name == "pytest" else f"{prefix}{name}.")
         elif child.tag == "testcase":
             name = f"{prefix or child.get('classname', '') + '.'}{name}"
