@@ -274,9 +274,7 @@ async def test_clock_skew_does_not_displace_the_single_active_consumer(
         broker = node.broker
         await broker.admin.create("queue", "jobs", {"single_active_consumer": True, "partitions": 3}).wait()
         first, _ = await consume(broker, "jobs")
-        monkeypatch.setattr(
-            broker.consumers._consumer_router, "clock", Behind(broker.consumers._consumer_router.clock)
-        )
+        monkeypatch.setattr(broker.consumers.router, "clock", Behind(broker.consumers.router.clock))
         newcomer, _ = await consume(broker, "jobs")
         for number in range(3):
             await broker.publisher.publish("jobs", number, batch_of(b"%d" % number), "c").wait()

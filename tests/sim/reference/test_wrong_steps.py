@@ -22,7 +22,7 @@ from tests.sim.reference.model import Illegal
 from tests.sim.reference.trace import Append, Crashed, Event, Input, Said, Stamp, Started, Taken, Write
 from tests.sim.reference.validate import trace_of, validate
 
-SEEDS = range(12)
+SEEDS = range(60)
 """Worlds in which a place for an edit is looked for."""
 
 Edit = Callable[[Any, Sequence[Event]], Event | None]

@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from cyclopts import Token
+from rich.console import Console
 
 from plait.cli.app import build
 from plait.cli.commands.resource import parse_setting
@@ -39,11 +40,10 @@ def check_name(flag, shown):
         assert shown == expected or not re.search(pattern, flag), flag
 
 
-def test_every_flag_accepts_the_type_that_help_shows(capsys, monkeypatch):
-    monkeypatch.setenv("COLUMNS", "400")
+def test_every_flag_accepts_the_type_that_help_shows(capsys):
     root, seen = build(), set()
     for path, app in commands(root):
-        root.help_print(list(path))
+        root.help_print(list(path), console=Console(width=400))
         text = capsys.readouterr().out
         for argument in app.assemble_argument_collection():
             flag = argument.name
