@@ -29,6 +29,7 @@ HANDLERS: channel.Handlers = {
 class AmqpGateway(Listener):
     protocol = "amqp"
     logger_name = "plait.gateways.amqp"
+    tls_scheme = "amqps://"
     handshake = "connection.open"
 
     def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:

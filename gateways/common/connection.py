@@ -7,7 +7,7 @@ run only when it has to wait: the reader under backpressure, and the writer for 
 from __future__ import annotations
 
 import math
-from typing import Protocol
+from typing import ClassVar, Protocol
 
 import trio
 
@@ -42,6 +42,7 @@ class ConnectionOwner(Protocol):
     turn: Turn
     limits: ListenerLimits
     counters: ListenerCounters
+    tls_scheme: ClassVar[str]
 
     def new_session(self, connection: Connection) -> Session: ...
 
@@ -179,7 +180,9 @@ class Connection:
             return await self._stream.receive_some(HANDSHAKE_READ_BYTES)
         except TlsRequired as refusal:
             refusal.report()
-            self._last_error = TlsFailed("this port requires TLS; turn it on in the client, as with plaits://")
+            self._last_error = TlsFailed(
+                f"this port requires TLS; turn it on in the client, as with {self._owner.tls_scheme}"
+            )
             return b""
 
     async def _send_challenge(self, session: Session) -> None:

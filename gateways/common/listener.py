@@ -31,6 +31,7 @@ class Listener(ABC):
 
     protocol: ClassVar[str]
     logger_name: ClassVar[str]
+    tls_scheme: ClassVar[str]
     handshake: ClassVar[str]
     """The name of the protocol's first request, for error messages."""
 

@@ -16,6 +16,7 @@ from replication.runtime.environment import Environment
 class NativeGateway(Listener):
     protocol = "native"
     logger_name = "plait.gateways.native"
+    tls_scheme = "plaits://"
     handshake = "HELLO"
     limits: GatewayLimits
     counters: Counters

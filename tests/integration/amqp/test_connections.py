@@ -116,6 +116,8 @@ def test_tls_logins_revocation_and_shutdown(tmp_path):
                 connect(user, password)
         with pytest.raises(pika.exceptions.ProbableAccessDeniedError, match="vhost nope not found"):
             connect("admin", "admin-password", virtual_host="nope")
+        with pytest.raises(pika.exceptions.AMQPConnectionError, match=r"requires TLS.*amqps://"):
+            broker.connect()
         tls = {"ca_certs": authority.file, "server_hostname": "127.0.0.1"}
         with amqp.Connection(broker.ready["amqp"], "admin", "admin-password", "AMQPLAIN", ssl=tls) as other:
             assert other.channel().queue_declare("jobs", auto_delete=False).queue == "jobs"
