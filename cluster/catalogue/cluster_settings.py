@@ -12,9 +12,10 @@ from difflib import get_close_matches
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
-from cluster.model.topic_settings import QUANTITY_MAX, REPLICAS_MAX, Check, QueueSettings, Settings, integer_check
+from cluster.model.topic_settings import REPLICAS_MAX, Check, QueueSettings, Settings, integer_check
 from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
+from plait.wire.setting_limits import QUANTITY_MAX
 
 DEAD_AFTER_S_DEFAULT = 300
 """Default time without contact before a node is declared dead."""

@@ -18,6 +18,7 @@ from cluster.exchanges.matchers import MATCH, MATCHERS, MATCHES
 from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.field_tables import Arguments, check_short_text, encode_arguments
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
+from plait.wire.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 
 EXCHANGES_MAX = 10_000
 """Maximum client-declared exchanges per cluster, across all virtual hosts."""
@@ -30,10 +31,6 @@ DEFAULT_EXCHANGE = ""
 """The exchange that implicitly binds every queue by its name and accepts no other bindings."""
 RESERVED_PREFIX = "amq."
 """Name prefix of built-in exchanges."""
-ALTERNATE_EXCHANGE = "alternate-exchange"
-"""Argument naming the exchange for unroutable messages."""
-POLICY_ALTERNATE_EXCHANGE = "x-policy-alternate-exchange"
-"""The same from an imported RabbitMQ policy. Clients do not declare it, so a redeclaration does not compare it."""
 ALTERNATE_ARGUMENTS = (ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE)
 
 
@@ -60,18 +57,6 @@ class Exchange:
     def matching(self) -> str:
         """The type by which the exchange matches bindings."""
         return str(self.arguments.get(DELAYED_MATCHING)) if self.type == DELAYED_TYPE else self.type
-
-
-PREDECLARED = {
-    DEFAULT_EXCHANGE: "direct",
-    "amq.direct": "direct",
-    "amq.fanout": "fanout",
-    "amq.topic": "topic",
-    "amq.headers": "headers",
-    "amq.match": "headers",
-    "amq.rabbitmq.trace": "topic",
-}
-"""The built-in exchanges of every virtual host, and their types."""
 
 
 class Exchanges:

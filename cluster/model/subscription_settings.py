@@ -10,9 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX, check_optional_queue, integer_check
+from cluster.model.topic_settings import check_optional_queue, integer_check
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 
 Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""

@@ -22,6 +22,7 @@ from cluster.model.names import check_queue_name
 from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.names import NAME_BYTES_MAX
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 
 Kind = Literal["topic", "queue"]
 KINDS: tuple[Kind, ...] = ("topic", "queue")
@@ -53,14 +54,11 @@ LEASE_MS_MIN = 10
 """Minimum lease duration. Shorter leases would keep the broker busy requeueing."""
 LEASE_MS_MAX = 12 * 3_600_000
 """Maximum lease duration, equal to Amazon SQS's maximum visibility timeout."""
-DELIVERIES_MAX = 1_000_000
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 """Default deduplication window, as in Amazon SQS."""
 DEDUP_WINDOW_MS_MAX = 24 * 3_600_000
 DURATION_MS_MAX = 2**53
 """Longest `delay_ms` and `message_ttl_ms` (285,000 years)."""
-QUANTITY_MAX = 2**60
-"""Upper bound for numeric settings that have no specific maximum."""
 ATTRIBUTES_BYTES_MAX = 4_096
 """Maximum size of the `attributes` of a topic or queue, as JSON."""
 
@@ -267,7 +265,7 @@ class QueueSettings:
     max_priority: int = _setting(PRIORITY_MAX, integer_check(0, PRIORITY_MAX, "levels"), ACCOUNTING_FEATURE)
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
     attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
-    """What a gateway records about the declaration. The broker does not interpret it."""
+    """What a gateway records about the declaration. The broker uses it only to scale AMQP priorities."""
 
 
 Settings = TopicSettings | QueueSettings

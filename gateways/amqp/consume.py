@@ -7,10 +7,10 @@ from gateways.amqp.channel import Channel, Handlers, all_done
 from gateways.amqp.consume_queue import Gets, QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.queue_arguments import declared_arguments
 from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
+from plait.wire.queue_arguments import declared_arguments
 
 LIVE_PREFETCH_CLIENT = "py-amqp"
 """Celery's client. Celery raises the prefetch limit for each countdown task that it holds, and expects this to

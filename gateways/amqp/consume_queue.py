@@ -13,10 +13,10 @@ from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_DEFAULT, Consumer
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
-from gateways.amqp.queue_arguments import ATTRIBUTE_PREFIX
 from gateways.amqp.queues import locked
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
+from plait.wire.queue_arguments import ATTRIBUTE_PREFIX
 from plait.wire.records import Record, iterate_run
 from replication.runtime.actor import Promise
 

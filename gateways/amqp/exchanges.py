@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from cluster.exchanges.matchers import MATCH, MATCHES
-from cluster.exchanges.table import ALTERNATE_EXCHANGE, DELAYED_MATCHING, RESERVED_PREFIX, TYPES
+from cluster.exchanges.table import DELAYED_MATCHING, RESERVED_PREFIX, TYPES
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
@@ -14,6 +14,7 @@ from gateways.amqp.message import plain_value
 from gateways.amqp.queues import locked
 from node.broker import BindingInfo, ExchangeInfo
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NameInvalid, NotFound
+from plait.wire.exchanges import ALTERNATE_EXCHANGE
 
 _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MATCHING}
 """RabbitMQ's names for the exchange fields that can differ."""

@@ -20,6 +20,7 @@ from gateways.amqp.tables import MALFORMED, Table, Timestamp, decode_table, enco
 from plait.wire import delivery
 from plait.wire.batch import Record, packed_headers, read_headers
 from plait.wire.extra_routing_keys import BCC, CC, keys_header
+from plait.wire.queue_arguments import AMQP_PRIORITY
 from plait.wire.routing import EXCHANGE, ROUTING_KEY
 
 PROPERTIES = "amqp.properties"
@@ -119,6 +120,7 @@ def _incoming(encoded: bytes) -> Incoming:
             headers[header] = properties[name]
     if priority := properties.get("priority", b"\0")[0]:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
+        headers[AMQP_PRIORITY] = b"%d" % priority
     headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
     headers[PROPERTIES] = encoded
     user_id, reply_to = properties.get("user_id"), properties.get("reply_to")

@@ -5,11 +5,11 @@ from __future__ import annotations
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.queue_arguments import Declaration, parse_declaration
 from gateways.amqp.reply_to import is_reply_queue, random_token, reply_consumer_exists
 from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, Unavailable
+from plait.wire.queue_arguments import Declaration, parse_declaration
 from replication.runtime.actor import Promise
 
 COUNT_MAX = 2**32 - 1

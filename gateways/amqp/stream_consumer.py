@@ -17,13 +17,13 @@ from gateways.amqp.consumers import Consumer
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
-from gateways.amqp.queue_arguments import interval_ms
 from gateways.amqp.tables import Timestamp
 from node.broker import QueueStatus
 from plait.wire import Buffer
 from plait.wire.batch import Record, checked_records, decompress_body, read_header
 from plait.wire.errors import NotFound, OffsetOutOfRange, PermissionDenied, PlaitError
 from plait.wire.pinning import PinnedName
+from plait.wire.queue_arguments import interval_ms
 
 FETCH_BYTES = 256 * 1024
 """Size of a fetch, divided among the partitions."""

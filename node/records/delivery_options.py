@@ -15,8 +15,9 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.batch import BatchHeader, as_bytes, decompress_body, header_runs, read_headers
-from plait.wire.delivery import GROUP, ONCE, PREFIX, PRIORITY, Delivery, read_delivery
+from plait.wire.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
 from plait.wire.errors import BadRequest
+from plait.wire.queue_arguments import AMQP_PRIORITY, priority_level
 from replication.runtime.environment import Buffer
 
 
@@ -26,6 +27,8 @@ class OptionRun(NamedTuple):
     first: int
     last: int
     delivery: Delivery
+    amqp_priority: int = 0
+    """The priority that an AMQP publisher gave them, which replaces that of `delivery`; or 0."""
 
 
 NO_OPTIONS = Delivery()
@@ -70,35 +73,41 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
     if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
         return None
     found: list[OptionRun] = []
-    cache: dict[bytes, Delivery] = {}  # cache by encoded headers, which most records share
+    cache: dict[bytes, tuple[Delivery, int]] = {}  # cache by encoded headers, which most records share
     runs = header_runs(body, header.count)
     if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
         return None
     for (first, headers), (stop, _) in pairwise((*runs, (header.count, b""))):
-        delivery = cache.get(headers)
-        if delivery is None:
-            delivery = cache[headers] = _read(headers, first)
-        if delivery.dedup:  # each record is deduplicated separately
-            found.extend(OptionRun(index, index, delivery) for index in range(first, stop))
-        elif found and found[-1].delivery == delivery:
-            found[-1] = OptionRun(found[-1].first, stop - 1, delivery)
+        options = cache.get(headers)
+        if options is None:
+            options = cache[headers] = _read(headers, first)
+        if options[0].dedup:  # each record is deduplicated separately
+            found.extend(OptionRun(index, index, *options) for index in range(first, stop))
+        elif found and found[-1][2:] == options:
+            found[-1] = OptionRun(found[-1].first, stop - 1, *options)
         else:
-            found.append(OptionRun(first, stop - 1, delivery))
+            found.append(OptionRun(first, stop - 1, *options))
     return found
 
 
-def _read(headers: bytes, index: int) -> Delivery:
+def _read(headers: bytes, index: int) -> tuple[Delivery, int]:
+    pairs = read_headers(headers)
     try:
-        return read_delivery(read_headers(headers)) or NO_OPTIONS
+        delivery = read_delivery(pairs) or NO_OPTIONS
     except BadRequest as error:
         raise BadRequest(f"record {index} of the batch: {error.message}") from error
+    text = bytes(dict(pairs).get(AMQP_PRIORITY) or b"") if delivery.priority else b""
+    amqp_priority = int(text) if text.isdigit() and len(text) <= 3 else 0
+    # A native client that republishes a message with another priority may have copied the header.
+    return delivery, amqp_priority if min(amqp_priority, PRIORITY_MAX) == delivery.priority else 0
 
 
 def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
-    for first, last, delivery in option_runs:
+    for first, last, delivery, amqp_priority in option_runs:
+        priority = priority_level(amqp_priority, settings.attributes) if amqp_priority else delivery.priority
         delay_ms = delivery.delay_ms
         if delay_ms is None:
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms
@@ -110,7 +119,7 @@ def resolve_attributes(
             last,
             deliver_at_ms if deliver_at_ms > log_time_ms else 0,
             expires_at_ms or 0,
-            min(delivery.priority, settings.max_priority),
+            min(priority, settings.max_priority),
             delivery.group,
             delivery.dedup,
             log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,

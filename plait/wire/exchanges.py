@@ -8,6 +8,21 @@ from typing import Any
 from plait.wire.fields import NAME, U31, Layout, boolean, choice, mapping
 from plait.wire.requests import Request, request
 
+ALTERNATE_EXCHANGE = "alternate-exchange"
+"""Argument naming the exchange for unroutable messages."""
+POLICY_ALTERNATE_EXCHANGE = "x-policy-alternate-exchange"
+"""The same from an imported RabbitMQ policy. Clients do not declare it, so a redeclaration does not compare it."""
+PREDECLARED = {
+    "": "direct",
+    "amq.direct": "direct",
+    "amq.fanout": "fanout",
+    "amq.topic": "topic",
+    "amq.headers": "headers",
+    "amq.match": "headers",
+    "amq.rabbitmq.trace": "topic",
+}
+"""The built-in exchanges of every virtual host, and their types."""
+
 
 @dataclass(slots=True)
 class DeclareExchange(Request):

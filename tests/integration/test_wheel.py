@@ -163,3 +163,25 @@ def test_broker_runs_from_the_wheel_and_persists_data(installed: Installed, tmp_
         installed.run("plait", "publish", "orders", "three", PLAIT_SERVER=address)
         printed = installed.run("plait", "consume", "orders", "--max", "3", PLAIT_SERVER=address)
     assert printed.split() == ["one", "two", "three"]
+
+
+def test_every_command_loads_without_the_server(installed: Installed) -> None:
+    program = """
+import sys
+sys.modules.update(fcntl=None, resource=None)  # as on Windows
+from plait.cli.app import build, run
+for command in build():
+    if command not in ("serve", "bench") and not command.startswith("-"):
+        assert run([command, "--help"]) == 0, command
+del sys.modules["fcntl"], sys.modules["resource"]
+assert run(["bench", "--help"]) == 0
+assert run(["queu", "list"]) == 2
+"""
+    assert "rabbitmq" in installed.run("python", "-c", program)
+
+
+def test_a_rabbitmq_export_is_imported_from_the_wheel(installed: Installed, tmp_path: Path) -> None:
+    export = json.dumps({"queues": [{"name": "orders", "vhost": "shop", "arguments": {"x-max-length": 5}}]})
+    with broker(installed, tmp_path) as address:
+        installed.run("plait", "import", "rabbitmq", "-", given=export, PLAIT_SERVER=address)
+        assert "shop.orders" in installed.run("plait", "queue", "list", PLAIT_SERVER=address)

@@ -6,7 +6,8 @@ from typing import Any
 
 from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
 from node.broker.access.guard import Guard
-from node.broker.access.namespace import ESCAPE, EXCHANGE_NAMESPACE
+from node.broker.access.namespace import EXCHANGE_NAMESPACE
+from plait.wire.names import ESCAPE
 
 
 def exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | None:

@@ -11,7 +11,6 @@ from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.control import RIGHTS, Right
 from node.broker.access.exchange_router import existing, find_destinations, find_exchange
 from node.broker.access.guard import Guard
-from node.broker.access.namespace import ESCAPE
 from node.broker.access.services import Services
 from node.broker.exchange_publisher import Destinations, Plan
 from node.broker.exchanges import BindingInfo, ExchangeInfo
@@ -19,6 +18,7 @@ from node.broker.requests import map_result
 from plait.wire.batch import read_headers
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound, PermissionDenied, PlaitError
+from plait.wire.names import ESCAPE
 from replication.runtime.actor import Promise, rejected, resolved
 
 DEFAULT_EXCHANGE_ALIAS = "amq.default"

@@ -12,9 +12,8 @@ from typing import Any
 
 from cluster.model.names import check_namespace
 from plait.wire.errors import PlaitError
+from plait.wire.names import ESCAPE, collides
 
-ESCAPE = "/"
-"""Starts the key of a name in the default namespace that would otherwise belong to a registered namespace."""
 NAME_SETTINGS = ("dead_letter",)
 """Settings whose value names another queue, and so needs the namespace prefix."""
 EXCHANGE_NAMESPACE = "dead_letter_namespace"
@@ -41,12 +40,12 @@ class Namespace:
 
     def qualify(self, name: str) -> str:
         """Return the key of a name sent by the client. An empty name stays empty."""
-        if self.escapes and self._collides(name):
+        if self.escapes and collides(name, self._is_registered):
             return ESCAPE + name
         return self.prefix + name if name else name
 
     def unqualify(self, key: str) -> str:
-        if self.escapes and self._collides(key):
+        if self.escapes and collides(key, self._is_registered):
             return key.removeprefix(ESCAPE)
         return key.removeprefix(self.prefix)
 
@@ -56,16 +55,12 @@ class Namespace:
 
     def owner(self, key: str) -> tuple[str, str]:
         """Return the namespace that a key belongs to, and its name there."""
-        if not self._collides(key):
+        if not collides(key, self._is_registered):
             return "", key
         if key.startswith(ESCAPE):
             return "", key.removeprefix(ESCAPE)
         namespace, _, name = key.partition(".")
         return namespace, name
-
-    def _collides(self, name: str) -> bool:
-        namespace, dot, _ = name.lstrip(ESCAPE).partition(".")
-        return bool(dot) and self._is_registered(namespace)
 
     def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Add the namespace prefix to settings that name a queue, such as `dead_letter`."""

@@ -12,10 +12,10 @@ from cluster.model.account_commands import ChangePermissions
 from cluster.model.definition_commands import ClearPermissions, CreateVirtualHost, DeleteVirtualHost
 from cluster.model.names import check_namespace
 from node.broker.access.control import RIGHTS
-from node.broker.access.namespace import ESCAPE
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
 from plait.wire.errors import BadRequest, InUse, NameInvalid, NotFound
+from plait.wire.names import ESCAPE
 from plait.wire.reply_queues import REPLY_PREFIX
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks

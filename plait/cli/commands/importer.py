@@ -50,10 +50,11 @@ def rabbitmq(
     async def work(client: Client) -> None:
         await importer.run(client)
         if options.json:
-            print_json({"imported": importer.imported, "unmapped": importer.unmapped})
+            print_json({"created": importer.created, "existing": importer.existing, "unmapped": importer.unmapped})
             return
-        counts = (f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in importer.imported.items())
-        print(f"imported {', '.join(counts)}")
+        print(f"created {_listing(importer.created) or 'nothing'}")
+        if existing := _listing(importer.existing):
+            print(f"already there: {existing}")
         for failed, title in ((False, "Not mapped:"), (True, "Not created:")):
             if rows := [asdict(each) for each in importer.unmapped if each.failed == failed]:
                 print()
@@ -61,3 +62,7 @@ def rabbitmq(
 
     code = with_client(options, work)
     return code or (exit_codes.FAILED if any(each.failed for each in importer.unmapped) else exit_codes.DONE)
+
+
+def _listing(counts: dict[str, int]) -> str:
+    return ", ".join(f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in counts.items() if count)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from plait.cli.app import run
+from tests.integration.amqp.broker import wait_until
 
 EXPORT = Path(__file__).with_name("definitions.json")
 
@@ -21,10 +22,12 @@ def cli(broker, capsys):
 
 
 def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
-    for _ in range(2):
+    for counted, empty in (("created", "existing"), ("existing", "created")):
         code, output = cli("import", "rabbitmq", EXPORT, "--json")
         report = json.loads(output)
-        assert list(report["imported"].values()) == [2, 2, 3, 4, 2, 1], report
+        root = counted == "existing"  # the vhost "/" always exists
+        assert list(report[counted].values()) == [1 + root, 2, 3, 4, 2, 1], report
+        assert list(report[empty].values()) == [1 - root, 0, 0, 0, 0, 0], report
         assert (code, [each["name"] for each in report["unmapped"] if each["failed"]]) == (1, ["shards"])
     for text in ("ha-mode", "x-queue-mode", "monitoring", "shovel", "topic permission", "default queue type"):
         assert text in output
@@ -39,6 +42,41 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         assert [client.exchange("amq.topic").publish(b"m", key) for key in ("order.new", "other")] == [2, 1]
         (granted,) = next(each["permissions"] for each in client.users() if each["name"] == "checkout")
         assert (granted["read"], granted["configure"]) == (["*"], [])
+
+
+@pytest.mark.parametrize("registered", ["by the import", "before"])
+def test_a_name_that_starts_with_another_vhost_stays_in_the_default_one(broker, cli, tmp_path, registered):
+    shop, file = broker.virtual_host, tmp_path / "export.json"
+    emails, dead, events = (f"{shop}.{name}" for name in ("emails", "dead", "events"))
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}
+    export = {
+        "vhosts": [{"name": "/"}] + [{"name": shop}] * (registered != "before"),
+        "exchanges": [{"vhost": "/", "name": events, "type": "fanout"}],
+        "queues": [{"vhost": "/", "name": emails, "arguments": arguments}, {"vhost": "/", "name": dead}],
+        "bindings": [{"vhost": "/", "source": events, "destination": emails, "destination_type": "queue"}],
+    }
+    file.write_text(json.dumps(export))
+    if registered == "before":
+        assert cli("namespace", "create", shop)[0] == 0
+    code, output = cli("import", "rabbitmq", file)
+    assert (code, "1 exchange, 2 queues, 1 binding\nalready there: 1 vhost\n" in output) == (0, True), output
+    assert cli("import", "rabbitmq", file)[1].startswith("created nothing\n")
+    with broker.connect(virtual_host="/") as connection, broker.native() as client:
+        assert client.list() == []
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare(emails, durable=True, arguments=arguments)
+        channel.basic_publish(events, "", b"m", mandatory=True)
+        channel.basic_reject(channel.basic_get(emails)[0].delivery_tag, requeue=False)
+        assert wait_until(lambda: channel.basic_get(dead, auto_ack=True)[2]) == b"m"
+
+
+@pytest.mark.parametrize("name", ["app.staging", "plait", "x" * 2_000])
+def test_an_invalid_vhost_is_listed_and_the_rest_is_imported(cli, tmp_path, name):
+    (tmp_path / "export.json").write_text(json.dumps({"vhosts": [{"name": name}], "queues": [{"name": "q"}]}))
+    code, output = cli("import", "rabbitmq", tmp_path / "export.json", "--json")
+    report = json.loads(output)
+    assert (code, report["created"]["queue"], [each["name"] for each in report["unmapped"]]) == (1, 1, [name])
 
 
 def test_a_single_vhost_export_in_utf_16_goes_to_the_namespace(broker, cli, tmp_path):

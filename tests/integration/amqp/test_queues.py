@@ -150,3 +150,27 @@ def test_delivery_limit_counts_redeliveries(channel):
     for _ in range(2):
         channel.basic_reject(channel.basic_get("q")[0].delivery_tag)
     assert take_all(channel, "q") == []
+
+
+def test_each_queue_scales_priorities_from_its_own_maximum(channel):
+    expected = {
+        9: [9, 10, 50, 254, 255, 2, 1, 0],
+        10: [10, 50, 254, 255, 9, 2, 0, 1],
+        255: [255, 254, 50, 0, 1, 2, 9, 10],
+    }
+    for maximum in expected:
+        channel.queue_declare(f"q{maximum}", arguments={"x-max-priority": maximum})
+        channel.queue_bind(f"q{maximum}", "amq.fanout")
+    channel.confirm_delivery()
+    for priority in (0, 1, 2, 9, 10, 50, 254, 255):
+        channel.basic_publish("amq.fanout", "", b"%d" % priority, pika.BasicProperties(priority=priority))
+    assert {maximum: list(map(int, take_all(channel, f"q{maximum}"))) for maximum in expected} == expected
+
+
+def test_native_priorities_are_not_scaled(broker, channel):
+    channel.queue_declare("q", arguments={"x-max-priority": 255})
+    channel.confirm_delivery()
+    publish(channel, "q", b"amqp", priority=200)
+    with broker.native() as client:
+        client.queue("q").publish(b"native", priority=9, headers={"amqp.priority": "1"})
+    assert take_all(channel, "q") == [b"native", b"amqp"]

@@ -6,7 +6,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.catalogue.machine import Catalogue
-from cluster.exchanges.table import PREDECLARED
 from cluster.model.commands import Bootstrap, CreateTopic, DeleteTopic, RegisterNode, encode_command
 from cluster.model.definition_commands import (
     Bind,
@@ -22,6 +21,7 @@ from cluster.model.definition_commands import (
     Unbind,
 )
 from cluster.model.features import FEATURES
+from plait.wire.exchanges import PREDECLARED
 from plait.wire.passwords import hash_password
 
 HOSTS = st.sampled_from(["/", "v", "nowhere"])

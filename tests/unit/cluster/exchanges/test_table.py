@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cluster.exchanges.table import PREDECLARED, Exchange
+from cluster.exchanges.table import Exchange
 from cluster.model.commands import CreateTopic, DeleteTopic, decode_command, encode_command
 from cluster.model.definition_commands import (
     Bind,
@@ -22,6 +22,7 @@ from cluster.model.definition_commands import (
 )
 from cluster.model.field_tables import ARGUMENTS_BYTES_MAX
 from plait.wire import errors
+from plait.wire.exchanges import PREDECLARED
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from cluster.model.topic_settings import settings_from
-from gateways.amqp.queue_arguments import parse_declaration
 from plait.wire.errors import SettingInvalid
+from plait.wire.queue_arguments import parse_declaration
 
 QUORUM, STREAM, DLX = {"x-queue-type": "quorum"}, {"x-queue-type": "stream"}, {"x-dead-letter-exchange": ""}
 

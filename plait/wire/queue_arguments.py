@@ -1,5 +1,6 @@
 """Maps a RabbitMQ queue declaration to Plait's settings, and compares it with an existing queue. No I/O.
 
+The AMQP gateway and `plait import rabbitmq` share it.
 Error texts are RabbitMQ's, because clients match them. Unknown arguments are ignored, as RabbitMQ ignores them.
 """
 
@@ -10,12 +11,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX
 from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import SettingInvalid
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 
 ATTRIBUTE_PREFIX = "amqp."
 """Prefix of the queue attributes that record the declaration."""
+AMQP_PRIORITY = "amqp.priority"
+"""Header with the priority, up to 255, that an AMQP publisher gave a message. Each queue scales it."""
 DURATION_MS_MAX = 315_360_000_000
 """RabbitMQ's longest TTL: ten years."""
 DELIVERY_LIMIT_DEFAULT = 20
@@ -193,6 +196,13 @@ def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
         for name, value in attributes
         if name.startswith(ATTRIBUTE_PREFIX)
     }
+
+
+def priority_level(amqp_priority: int, attributes: Mapping[str, Any] | None) -> int:
+    """Scale a priority from a queue's `x-max-priority` to Plait's levels. Only the maximum gets the top level."""
+    declared = attributes.get(ATTRIBUTE_PREFIX + "x-max-priority") if attributes else None
+    highest = max(declared, PRIORITY_MAX) if type(declared) is int else PRIORITY_MAX
+    return min(amqp_priority, highest) * PRIORITY_MAX // highest
 
 
 def interval_ms(text: str) -> int | None:
