@@ -33,6 +33,11 @@ def _publish(title: str, connections: int, queues: int) -> Workload:
     return Workload(title, "publish", {"size_bytes": 100, "connections": connections, "queues": queues})
 
 
+def _deliver(title: str, await_ack: bool) -> Workload:
+    options = {"size_bytes": 100, "connections": 50, "consumers": 10, "await_ack": await_ack}
+    return Workload(title, "deliver", options)
+
+
 def _window(in_flight: int) -> Workload:
     options = {"size_bytes": 100, "in_flight": in_flight}
     return Workload(f"AMQP, confirm and ack, {in_flight} in flight", "window", options, same_client=True)
@@ -42,9 +47,8 @@ WORKLOADS = {
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
     "spread": _publish("50 connections, 50 queues", 50, 50),
-    "ack": Workload(
-        "Publish, deliver and ack", "deliver", {"size_bytes": 100, "connections": 50, "consumers": 10}
-    ),
+    "ack": _deliver("Publish, deliver and ack", await_ack=False),
+    "ack-awaited": _deliver("The same; only Plait awaits each ack's sync", await_ack=True),
     "amqp-1": _window(1),
     "amqp-500": _window(500),
     "batched-100": Workload("Batched, 100 B", "batched", {"size_bytes": 100}),
@@ -56,7 +60,7 @@ PEERS = {
     "rabbitmq": Peer(
         f"RabbitMQ {install.RABBITMQ_VERSION}",
         brokers.rabbitmq,
-        ("single", "shared", "spread", "ack", "amqp-1", "amqp-500", "amqp-idle"),
+        ("single", "shared", "spread", "ack", "ack-awaited", "amqp-1", "amqp-500", "amqp-idle"),
         "amqp",
     ),
     "kafka": Peer(

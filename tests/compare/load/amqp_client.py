@@ -17,9 +17,9 @@ class Client:
         persistent = aio_pika.DeliveryMode.PERSISTENT
         return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), name)
 
-    async def consume(self, name, prefetch, on_acked):
+    async def consume(self, name, prefetch, on_acked, await_ack):
         async def on_message(message):
-            await message.ack()
+            await message.ack()  # AMQP has no response to wait for
             on_acked(message.body)
 
         queue = await self._queue(name)

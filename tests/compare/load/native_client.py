@@ -21,14 +21,17 @@ class Client:
     async def sender(self, name):
         return (await self._queue(name)).publish
 
-    async def consume(self, name, prefetch, on_acked):
+    async def consume(self, name, prefetch, on_acked, await_ack):
         consumer = (await self._queue(name)).consume(prefetch=prefetch)
         await consumer.start()
 
         async def run():
             async with consumer:
                 async for message in consumer:
-                    await message.ack()
+                    if await_ack:
+                        await message.ack()
+                    else:
+                        message.ack_soon()
                     on_acked(message.value)
 
         tasks = await self._stack.enter_async_context(asyncio.TaskGroup())

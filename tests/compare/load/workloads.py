@@ -35,7 +35,7 @@ async def publish(client, name, *, size_bytes, connections, queues):
     return run
 
 
-async def deliver(client, name, *, size_bytes, connections, consumers):
+async def deliver(client, name, *, size_bytes, connections, consumers, await_ack):
     """Publish as above to consumers that ack each message. A round ends when all its messages are acked."""
     senders = [await client.sender(name) for _ in range(connections)]
     padding = os.urandom(size_bytes - TIMESTAMP.size)
@@ -59,7 +59,7 @@ async def deliver(client, name, *, size_bytes, connections, consumers):
         return len(latencies), latencies
 
     for _ in range(consumers):
-        await client.consume(name, PREFETCH, on_acked)
+        await client.consume(name, PREFETCH, on_acked, await_ack)
     return run
 
 
