@@ -126,7 +126,7 @@ class RandomBroker(ScriptedBroker):
             "settle": Settled(1, [(0, 0)]),
             "detach": None,
         }
-        if self._data.draw(st.integers(0, 3), label="fails") == 0:
+        if self._data.draw(st.integers(0, 3), label="fails") == 0 or asked.method not in {*values, "attach"}:
             give(asked.promise, NotFound("no 'orders'"))
         elif asked.method == "attach":
             self.attached.append(ScriptedAttachment(self))

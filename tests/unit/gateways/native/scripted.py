@@ -17,7 +17,7 @@ from node.broker import BrokerSession, TopicInfo
 from node.broker.access.control import AccessControl
 from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
-from plait.wire.errors import PlaitError
+from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.frames import FrameReader, encode_frame
 from replication.runtime.actor import Promise
 
@@ -91,7 +91,8 @@ class ScriptedBroker:
         self.gone_clients: list[str] = []
         self.publisher = self.reader = self.consumers = self.offsets = self
         self.admin = ScriptedPart(self, "")
-        self.cluster = ScriptedPart(self, "cluster")
+        for part in ("cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver", "users"):
+            setattr(self, part, ScriptedPart(self, part))
         self.access = AccessControl(Catalogue(), None, lambda: False)
 
     def session(self, principal, namespace, qualified_names):
@@ -104,7 +105,11 @@ class ScriptedBroker:
 
     @property
     def auth(self):
+        def finish_scram(client_final):
+            raise BadRequest("no login is in progress")
+
         login = SimpleNamespace(required=False, principal=ANONYMOUS, skip=lambda: None, close=lambda: None)
+        login.finish_scram = finish_scram
         return SimpleNamespace(new_login=lambda source, on_revoked: login)
 
     @property
