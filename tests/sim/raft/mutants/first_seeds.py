@@ -56,7 +56,7 @@ FIRST_SEEDS: dict[str, int] = {
     "windows have no end": 7,
     "no snapshot offered": 4,
     "failed write taken for a good one": 4,
-    "cut entries stay in the queue for the state machine": 16,
+    "cut entries stay in the queue for the state machine": 24,
     "producers not in the snapshot": 3,
     "only the fullest node gives": 4,
     "racks count for new groups only": 45,
@@ -77,7 +77,7 @@ FIRST_SEEDS: dict[str, int] = {
     "a restored replica takes a subscription for an older one": 8,
     "partitions go to the next member at once": 10,
     "filters let everything through": 2,
-    "what is behind an unwanted message counts as done": 16,
+    "what is behind an unwanted message counts as done": 9,
     "the last consumer is the active one": 4,
     "the next consumer is active at once": 4,
     "paused queues are served": 4,
@@ -96,5 +96,6 @@ FIRST_SEEDS: dict[str, int] = {
     "keys that did not fit count as compacted": 12,
     "what is not decided replaces others": 26,
     "what was given up replaces others": 26,
+    "replicas stay where they are": 2,
 }
 """By name; 0 where a name is not here."""
