@@ -191,6 +191,25 @@ class GroupMembership:
                 partitions=lost[:100],
             )
 
+    def check_epoch(self, group: str, member: str, epoch: int, partitions: Iterable[TopicPartition]) -> None:
+        """Check a Kafka member's commit. Raises StaleGeneration with a `reason` detail.
+
+        The current generation may commit any partition, and an earlier one those that it has owned since.
+        """
+        found = self._groups.get(group)
+        state = found.members.get(member) if found is not None else None
+        if state is None:
+            raise unknown_member_error(group, member)
+        is_owner = epoch < state.generation and all(
+            state.held.get(each, epoch + 1) <= epoch for each in partitions
+        )
+        if epoch != state.generation and not is_owner:
+            raise StaleGeneration(
+                f"{member} of group {group} has epoch {state.generation}, not {epoch}; nothing was done: try "
+                "again after the next heartbeat",
+                reason="stale_epoch",
+            )
+
     def check_standalone_commit(self, subscription: str, topic_id: int) -> None:
         """Raise StaleGeneration if a group reads the topic, because only members may then commit offsets."""
         group = self._groups.get(subscription)
@@ -365,7 +384,8 @@ class GroupMembership:
 def unknown_member_error(group: str, member: str) -> StaleGeneration:
     return StaleGeneration(
         f"{member} is not a member of group {group}, so its partitions may have been reassigned; nothing "
-        "was done: join again"
+        "was done: join again",
+        reason="unknown_member",
     )
 
 

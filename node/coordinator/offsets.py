@@ -10,13 +10,17 @@ Log commands, big-endian:
     seek                 4 | same fields as commit
     fenced commit        5 | seek epoch u64 | commit
 
+A Kafka client's commit ends with a CBOR array that has [leader epoch, metadata] for each offset. In such a
+commit, a negative offset deletes the stored one.
+
 The seek epoch is the log index of the subscription's latest seek, or 0 if there was none. A commit with another
 epoch is rejected, so a reader that missed a seek cannot undo it.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from functools import partial
 from struct import Struct
 from typing import Any
@@ -35,13 +39,26 @@ POSITIONS_MAX = 500_000
 """Maximum offsets (subscriptions x partitions) per coordinator partition. Commits that add more are rejected."""
 COMMIT_POSITIONS_MAX = 100_000
 """Maximum offsets per commit."""
+METADATA_BYTES_MAX = 4_096
+"""Maximum metadata per offset."""
+COMMIT_METADATA_BYTES_MAX = 1 << 20
+"""Maximum metadata per commit."""
+STORED_METADATA_BYTES_MAX = 16 << 20
+"""Maximum metadata per coordinator partition."""
+RETENTION_MS = 7 * 24 * 3_600_000
+"""How long a group that only Kafka clients have committed to keeps its offsets without members or commits."""
+EXPIRY_INTERVAL_MS = 600_000
+"""Minimum time between searches for expired offsets."""
 PARTITION_MAX = (1 << 32) - 1
 """Highest partition number that the encoding can hold."""
 EVERY_TOPIC = 0
 """Wildcard topic id, which no real topic has."""
 
-SNAPSHOT_FORMAT = 3
-"""Newest snapshot format. Up to LEGACY_OFFSETS_MAX offsets use format 2, or format 1 if there was no seek."""
+SNAPSHOT_FORMAT = 4
+"""Newest snapshot format, used once a Kafka client has committed.
+
+Otherwise the format is 3. Up to LEGACY_OFFSETS_MAX offsets use format 2, or format 1 if there was no seek.
+"""
 LEGACY_OFFSETS_MAX = 1_000
 """Maximum offsets written in the snapshot formats that older nodes can read."""
 ANY_SEEK = -1
@@ -59,6 +76,10 @@ _COMMIT_HEAD = Struct(">BQqHI")
 _NAMED_HEAD = Struct(">BQH")
 _POSITION = Struct(">Iq")
 
+Annotation = tuple[int, str]
+"""The (leader epoch, metadata) that a Kafka client stores with an offset."""
+NO_ANNOTATION: Annotation = (-1, "")
+
 
 @dataclass(frozen=True, slots=True)
 class CommitOffsets:
@@ -72,6 +93,8 @@ class CommitOffsets:
     seek_epoch: int = ANY_SEEK
     """Log index of the latest seek that the reader has seen. The commit fails if there is a newer one."""
     is_seek: bool = False
+    annotations: tuple[Annotation, ...] = ()
+    """One for each position if a Kafka client commits, otherwise empty. Needs feature level 6."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +138,9 @@ def decode_command(command: bytes) -> OffsetCommand:
         name = command[_COMMIT_HEAD.size : begin].decode()
         packed = command[begin : begin + count * _POSITION.size]
         positions = tuple(_POSITION.iter_unpack(packed))
-        return CommitOffsets(name, topic_id, positions, log_time_ms, is_seek=kind == _SEEK)
+        rest = command[begin + len(packed) :]
+        annotations = tuple(map(tuple, cbor2.loads(rest))) if rest else ()
+        return CommitOffsets(name, topic_id, positions, log_time_ms, ANY_SEEK, kind == _SEEK, annotations)
     if kind == _FORGET_TOPIC:
         return ForgetTopic(topic_id)
     if kind == _FORGET_SUBSCRIPTION:
@@ -132,14 +157,34 @@ def _encode_commit(command: CommitOffsets) -> bytes:
             "nothing was committed: commit fewer at once",
             limit=COMMIT_POSITIONS_MAX,
         )
+    lowest = -(1 << 63) if command.annotations else 0
     for partition, offset in positions:
-        if not (0 <= partition <= PARTITION_MAX and 0 <= offset <= HIGHEST_OFFSET):
+        if not (0 <= partition <= PARTITION_MAX and lowest <= offset <= HIGHEST_OFFSET):
             raise BadRequest(f"partition {partition}, offset {offset} is out of range; nothing was committed")
     name = _encode_name(command.subscription)
     kind = _SEEK if command.is_seek else _COMMIT
     head = _COMMIT_HEAD.pack(kind, command.topic_id, command.log_time_ms, len(name), len(positions))
     since = _HEAD.pack(_FENCED_COMMIT, command.seek_epoch) if command.seek_epoch != ANY_SEEK else b""
-    return b"".join((since, head, name, *(_POSITION.pack(*position) for position in positions)))
+    packed = (_POSITION.pack(*position) for position in positions)
+    return b"".join((since, head, name, *packed, _encode_annotations(command)))
+
+
+def _encode_annotations(command: CommitOffsets) -> bytes:
+    if not command.annotations:
+        return b""
+    assert len(command.annotations) == len(command.positions), "each position needs an annotation"
+    sizes = [_size_bytes(annotation) for annotation in command.annotations]
+    if max(sizes) > METADATA_BYTES_MAX or sum(sizes) > COMMIT_METADATA_BYTES_MAX:
+        raise LimitReached(
+            f"the commit has {sum(sizes):,} bytes of metadata, and the limits are {METADATA_BYTES_MAX:,} per "
+            f"offset and {COMMIT_METADATA_BYTES_MAX:,} per commit; nothing was committed: send less metadata",
+            limit=METADATA_BYTES_MAX,
+        )
+    return cbor2.dumps(command.annotations)
+
+
+def _size_bytes(annotation: Annotation) -> int:
+    return len(annotation[1].encode())
 
 
 def _encode_name(subscription: str) -> bytes:
@@ -155,6 +200,18 @@ def _encode_name(subscription: str) -> bytes:
     return name
 
 
+@dataclass(slots=True)
+class _KafkaState:
+    """The additional state of a subscription that a Kafka client has committed to."""
+
+    expires: bool
+    """False if a native client has also committed, because native offsets never expire."""
+    idle_since_ms: int = 0
+    """When the group was first found without members after its last commit, or 0."""
+    annotations: dict[tuple[int, int], Annotation] = field(default_factory=dict)
+    """By (topic id, partition)."""
+
+
 class OffsetStore:
     """One coordinator partition's offsets, as {subscription: {topic id: {partition: (offset, log time)}}}."""
 
@@ -162,6 +219,9 @@ class OffsetStore:
         self._topics: dict[str, dict[int, dict[int, tuple[int, int]]]] = {}  # empty dicts are removed
         self._count = 0
         self._seek_epochs: dict[str, dict[int, int]] = {}  # by subscription and topic id
+        self._kafka: dict[str, _KafkaState] = {}  # by subscription
+        self._metadata_bytes = 0
+        self._last_expiry_ms = 0
         self.last_log_time_ms = 0
         """The latest commit timestamp. Never decreases."""
         self._snapshot_views: TableViews[str] = TableViews()
@@ -187,10 +247,23 @@ class OffsetStore:
         else:
             self._forget(decoded.subscription, decoded.topic_id)
 
-    def check_capacity(self, command: CommitOffsets) -> None:
-        """Raise LimitReached if the commit would exceed POSITIONS_MAX."""
-        stored = self._topics.get(command.subscription, {}).get(command.topic_id, {})
-        new = len({partition for partition, _ in command.positions if partition not in stored})
+    def check_capacity(self, *commands: CommitOffsets) -> None:
+        """Raise LimitReached if the commits would exceed POSITIONS_MAX or STORED_METADATA_BYTES_MAX."""
+        new = new_bytes = 0
+        for command in commands:
+            name, topic_id = command.subscription, command.topic_id
+            stored = self._topics.get(name, {}).get(topic_id, {})
+            new += len({number for number, offset in command.positions if offset >= 0 and number not in stored})
+            for (number, _), annotation in zip(command.positions, command.annotations, strict=False):
+                if annotation[1]:
+                    replaced = self.annotation(name, topic_id, number)
+                    new_bytes += max(0, _size_bytes(annotation) - _size_bytes(replaced))
+        if new_bytes and self._metadata_bytes + new_bytes > STORED_METADATA_BYTES_MAX:
+            raise LimitReached(
+                f"the coordinator stores {self._metadata_bytes:,} bytes of offset metadata and the limit is "
+                f"{STORED_METADATA_BYTES_MAX:,}; nothing was committed: delete groups that are no longer used",
+                limit=STORED_METADATA_BYTES_MAX,
+            )
         if self._count + new > POSITIONS_MAX:
             raise LimitReached(
                 f"the coordinator stores {self._count} positions and the limit is {POSITIONS_MAX}; "
@@ -213,11 +286,48 @@ class OffsetStore:
         self.last_log_time_ms = max(self.last_log_time_ms, command.log_time_ms)
         if command.positions:
             self._snapshot_views.before_change(command.subscription)
+            if command.annotations or command.subscription in self._kafka:
+                self._annotate(command)
             target = self._topics.setdefault(command.subscription, {}).setdefault(command.topic_id, {})
             self._count -= len(target)
             for partition, offset in command.positions:
                 target[partition] = (offset, self.last_log_time_ms)
+                if offset < 0:
+                    del target[partition]
             self._count += len(target)
+            if not target:
+                self._forget(command.subscription, command.topic_id)
+
+    def _annotate(self, command: CommitOffsets) -> None:
+        name = command.subscription
+        kafka = self._kafka.setdefault(name, _KafkaState(expires=name not in self._topics))
+        kafka.idle_since_ms = 0
+        if not command.annotations and not command.is_seek:
+            kafka.expires = False
+        annotations = command.annotations or (NO_ANNOTATION,) * len(command.positions)
+        for (partition, offset), annotation in zip(command.positions, annotations, strict=True):
+            key = (command.topic_id, partition)
+            self._metadata_bytes -= _size_bytes(kafka.annotations.pop(key, NO_ANNOTATION))
+            if offset >= 0 and annotation != NO_ANNOTATION:
+                kafka.annotations[key] = annotation
+                self._metadata_bytes += _size_bytes(annotation)
+
+    def expire(self, log_time_ms: int, in_use: Callable[[str], bool]) -> None:
+        """Remove the offsets of Kafka groups that have been unused for RETENTION_MS.
+
+        Called for each Kafka commit, so the space is freed when it is needed and no timer is required.
+        """
+        if log_time_ms < self._last_expiry_ms + EXPIRY_INTERVAL_MS:
+            return
+        self._last_expiry_ms = log_time_ms
+        for name, kafka in list(self._kafka.items()):
+            since_ms = (kafka.idle_since_ms or log_time_ms) if kafka.expires and not in_use(name) else 0
+            if since_ms != kafka.idle_since_ms:
+                self._snapshot_views.before_change(name)
+                kafka.idle_since_ms = since_ms
+            if since_ms and log_time_ms - since_ms >= RETENTION_MS:
+                for topic_id in self.topic_ids(name):
+                    self._forget(name, topic_id)
 
     def _forget(self, subscription: str, topic_id: int) -> None:
         self._snapshot_views.before_change(subscription)
@@ -228,8 +338,14 @@ class OffsetStore:
         removed = topics.pop(topic_id, None) if topics is not None else None
         if removed is not None:
             self._count -= len(removed)
+            if (kafka := self._kafka.get(subscription)) is not None:
+                for partition in removed:
+                    self._metadata_bytes -= _size_bytes(
+                        kafka.annotations.pop((topic_id, partition), NO_ANNOTATION)
+                    )
             if not topics:
                 del self._topics[subscription]
+                self._kafka.pop(subscription, None)
 
     # Queries
 
@@ -237,6 +353,21 @@ class OffsetStore:
         """Return a subscription's (partition, offset) pairs in order, omitting partitions without a commit."""
         stored = self._topics.get(subscription, {}).get(topic_id, {})
         return [(partition, stored[partition][0]) for partition in sorted(stored)]
+
+    def annotation(self, subscription: str, topic_id: int, partition: int) -> Annotation:
+        kafka = self._kafka.get(subscription)
+        return kafka.annotations.get((topic_id, partition), NO_ANNOTATION) if kafka else NO_ANNOTATION
+
+    def has(self, subscription: str) -> bool:
+        return subscription in self._topics
+
+    def names(self) -> list[str]:
+        """Return the sorted names of all subscriptions that have committed offsets."""
+        return sorted(self._topics)
+
+    def topic_ids(self, subscription: str) -> list[int]:
+        """Return the sorted ids of the topics in which a subscription has committed offsets."""
+        return sorted(self._topics.get(subscription, ()))
 
     def seek_epoch(self, subscription: str, topic_id: int) -> int:
         """Return the log index of the subscription's latest seek in a topic, or 0 if there was none."""
@@ -259,7 +390,7 @@ class OffsetStore:
     @property
     def fits_format_1(self) -> bool:
         """Whether the state fits snapshot format 1, which every version can read."""
-        return not self._seek_epochs and self._count <= LEGACY_OFFSETS_MAX
+        return not (self._seek_epochs or self._kafka or self._last_expiry_ms) and self._count <= LEGACY_OFFSETS_MAX
 
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state as of this call deterministically, yielding to the event loop between chunks."""
@@ -267,7 +398,11 @@ class OffsetStore:
             [name, [list(each) for each in sorted(by_topic.items())]]
             for name, by_topic in sorted(self._seek_epochs.items())
         ]
-        view = self._snapshot_views.begin(partial(_row, self._topics))
+        view = self._snapshot_views.begin(partial(_row, self._topics, self._kafka))
+        if self._kafka or self._last_expiry_ms:
+            return _kafka_snapshot(
+                self.last_log_time_ms, list(self._topics), view, seek_epochs, self._last_expiry_ms
+            )
         return _snapshot(
             self.last_log_time_ms, list(self._topics), view, seek_epochs, self._count <= LEGACY_OFFSETS_MAX
         )
@@ -289,7 +424,13 @@ class OffsetStore:
         found._seek_epochs = (
             {name: dict(map(tuple, by_topic)) for name, by_topic in seek_epochs[0]} if seek_epochs else {}
         )
-        for name, topics in unpack_rows(subscriptions):
+        found._last_expiry_ms = rest[3] if format_version >= 4 else 0
+        for name, topics, *kafka in unpack_rows(subscriptions):
+            if kafka:
+                expires, idle_since_ms, rows = kafka
+                annotations = {(topic_id, number): (epoch, text) for topic_id, number, epoch, text in rows}
+                found._kafka[name] = _KafkaState(expires, idle_since_ms, annotations)
+                found._metadata_bytes += sum(map(_size_bytes, annotations.values()))
             found._topics[name] = {topic_id: _positions(flat) for topic_id, flat in topics}
             found._count += sum(map(len, found._topics[name].values()))
             yield
@@ -313,15 +454,24 @@ def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:
     return 0
 
 
-def _row(topics: dict[str, dict[int, dict[int, tuple[int, int]]]], name: str) -> list[Any]:
-    """Build a subscription's snapshot row: [name, [[topic id, [partition, offset, log time, ...]], ...]]."""
-    return [
+def _row(
+    topics: dict[str, dict[int, dict[int, tuple[int, int]]]], kafka: dict[str, _KafkaState], name: str
+) -> list[Any]:
+    """Build a subscription's snapshot row: [name, [[topic id, [partition, offset, log time, ...]], ...]].
+
+    The fields of its `_KafkaState` follow, if it has one.
+    """
+    row: list[Any] = [
         name,
         [
             [topic_id, [item for partition in sorted(stored) for item in (partition, *stored[partition])]]
             for topic_id, stored in sorted(topics.get(name, {}).items())
         ],
     ]
+    if (state := kafka.get(name)) is not None:
+        annotations = [[*key, *annotation] for key, annotation in sorted(state.annotations.items())]
+        row += [state.expires, state.idle_since_ms, annotations]
+    return row
 
 
 def _positions(flat: list[int]) -> dict[int, tuple[int, int]]:
@@ -339,4 +489,11 @@ def _snapshot(
         return cbor2.dumps(
             [2, log_time_ms, list(rows), seek_epochs] if seek_epochs else [1, log_time_ms, list(rows)]
         )
-    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, (yield from pack_rows(rows)), seek_epochs])
+    return cbor2.dumps([3, log_time_ms, (yield from pack_rows(rows)), seek_epochs])
+
+
+def _kafka_snapshot(
+    log_time_ms: int, names: list[str], view: TableView[str], seek_epochs: list[Any], last_expiry_ms: int
+) -> Steps[bytes]:
+    rows = yield from pack_rows(view.rows((yield from sorted_in_steps(names))))
+    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, rows, seek_epochs, last_expiry_ms])
