@@ -153,4 +153,4 @@ def test_a_command_of_a_newer_version_stops_the_replica() -> None:
 
 def test_a_snapshot_of_a_newer_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format"):
-        run_steps(OffsetStore.from_snapshot(b"\x83\x04\x00\x80"))
+        run_steps(OffsetStore.from_snapshot(b"\x83\x05\x00\x80"))
