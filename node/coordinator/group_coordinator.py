@@ -12,6 +12,16 @@ from typing import Any
 
 import cbor2
 
+from cluster.consumer_groups.classic import ClassicGroups
+from cluster.consumer_groups.classic_commands import (
+    CLASSIC_COMMAND,
+    Assign,
+    ClassicCommand,
+    Join,
+    Leave,
+    TimeOutRebalance,
+    decode_classic_command,
+)
 from cluster.consumer_groups.commands import (
     GROUP_COMMAND,
     AcknowledgeAssignment,
@@ -26,10 +36,10 @@ from cluster.consumer_groups.deadlines import Deadlines
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
-from cluster.transactions.table import Decision, ProducerEpoch
 from node.coordinator.offsets import (
     ANY_SEEK,
     CommitOffsets,
+    ForgetSubscription,
     ForgetTopic,
     OffsetStore,
     decode_command,
@@ -39,7 +49,7 @@ from node.coordinator.pending_offsets import CoordinatedTransactions
 from node.coordinator.seek_watchers import SEEK_WAIT_MS_MAX, Position, SeekWatchers
 from node.coordinator.transaction_coordinator import SendMarker, TransactionCoordinator
 from node.groups.command_replica import CommandReplica
-from plait.wire.errors import NotFound, PlaitError
+from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from replication.group.driver import Group
 from replication.machine.interface import NewerVersion, RestoreCallback, Steps, gather_steps
 from replication.runtime.actor import Actor, Host, Promise
@@ -47,8 +57,8 @@ from replication.runtime.actor import Actor, Host, Promise
 MemberKey = tuple[str, str]
 """(consumer group name, member id)."""
 
-SNAPSHOT_FORMAT = 3
-"""Newest snapshot format. Formats 1 (offsets only) and 2 (no transactions) are written while they suffice."""
+SNAPSHOT_FORMAT = 4
+"""Newest snapshot format. Formats 1 (offsets), 2 (groups) and 3 (transactions) are written while they suffice."""
 HEARTBEAT_WAIT_MS_MAX = 30_000
 """Maximum long-poll time of a heartbeat."""
 EXPIRE_RETRY_MS = 200
@@ -62,20 +72,29 @@ class CoordinatorState:
         """`wake_members` is called with the members whose assignment or membership has changed."""
         self.positions = OffsetStore()
         self.groups = GroupMembership()
+        self.classic = ClassicGroups()
+        self.on_classic_change: Callable[[str], None] = lambda name: None
+        """Called with the name of a classic group that may have changed."""
         self.transactions = CoordinatedTransactions(self.positions, lambda: self.groups)
         self._wake_members = wake_members
         self.on_seek: Callable[[tuple[str, int]], None] = lambda place: None
         """Called with (subscription, topic id) after a seek."""
 
-    def apply_command(self, index: int, command: bytes) -> MemberAssignment | ProducerEpoch | Decision | None:
+    def apply_command(self, index: int, command: bytes) -> object:
         """Apply a committed transaction, group or offset command."""
         if command[0] == TRANSACTION_COMMAND:
             return self.transactions.apply_command(command)
         if command[0] == GROUP_COMMAND:
             return self._apply_group(index, command)
+        if command[0] == CLASSIC_COMMAND:
+            classic = decode_classic_command(command)
+            result = self._apply_classic(index, classic)
+            self.on_classic_change(classic.group)
+            return result
         decoded = decode_command(command)
         if isinstance(decoded, CommitOffsets) and not decoded.is_seek:
             self.groups.check_standalone_commit(decoded.subscription, decoded.topic_id)
+            self.classic.check_commit(decoded.subscription, "", -1, None, False)
         self.positions.apply_command(index, command)
         if isinstance(decoded, CommitOffsets) and decoded.is_seek:
             self.on_seek((decoded.subscription, decoded.topic_id))
@@ -91,7 +110,9 @@ class CoordinatorState:
             self.groups.check_commit(decoded, commit.topic_id, [partition for partition, _ in commit.positions])
             self.positions.apply_command(index, decoded.commit)
         elif isinstance(decoded, JoinGroup):
+            self.classic.check_unused(decoded.group)
             assigned, woken = self.groups.join(decoded)
+            self.classic.forget(decoded.group)
             self._wake_members(woken)
             return assigned
         elif isinstance(decoded, LeaveGroup):
@@ -102,10 +123,40 @@ class CoordinatorState:
             self._wake_members(self.groups.resize(decoded))
         return None
 
+    def _apply_classic(self, index: int, command: ClassicCommand) -> str | list[str] | None:
+        if isinstance(command, Join):
+            if self.groups.group(command.group) is not None:
+                raise WrongKind(
+                    f"group {command.group} has members whose partitions the broker assigns; nothing was done: "
+                    "stop them first, or use another group name",
+                    reason="inconsistent_protocol",
+                )
+            return self.classic.join(command)
+        if isinstance(command, Leave):
+            return self.classic.leave(command)
+        if isinstance(command, Assign):
+            self.classic.assign(command)
+        elif isinstance(command, TimeOutRebalance):
+            self.classic.time_out(command)
+        else:
+            self._delete_group(index, command.group)
+        return None
+
+    def _delete_group(self, index: int, name: str) -> None:
+        if self.classic.has_members(name) or self.groups.group(name) is not None:
+            raise InUse(f"group {name} has members; nothing was deleted: stop its consumers first")
+        offsets_before = len(self.positions)
+        self.positions.apply_command(index, encode_command(ForgetSubscription(name)))
+        if len(self.positions) == offsets_before and self.classic.group(name) is None:
+            raise NotFound(f"group {name} does not exist; nothing was deleted")
+        self.classic.forget(name)
+
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state in the oldest format that can hold it."""
         parts: list[Any] = [self.positions.snapshot(), self.groups.snapshot()]
-        if self.transactions:
+        if self.classic:
+            parts += [self.transactions.snapshot() if self.transactions else b"", self.classic.snapshot()]
+        elif self.transactions:
             parts.append(self.transactions.snapshot())
         elif self.groups.untouched and self.positions.fits_format_1:
             del parts[1]
@@ -118,7 +169,8 @@ class CoordinatorState:
             raise NewerVersion(
                 f"the coordinator snapshot has format {format_version}; this version reads up to {SNAPSHOT_FORMAT}"
             )
-        positions, groups, transactions = [*rest, b""][:3] if format_version > 1 else (state, b"", b"")
+        positions, groups, transactions, classic = [*(rest if format_version > 1 else [state]), b"", b"", b""][:4]
+        classic_groups = ClassicGroups.from_snapshot(classic)
         found = yield from OffsetStore.from_snapshot(positions)
         members = GroupMembership()
         if groups:
@@ -128,6 +180,7 @@ class CoordinatorState:
         def install() -> None:
             self.positions.restore(found)
             self.groups = members
+            self.classic.restore(classic_groups)
             install_transactions()
 
         return install
