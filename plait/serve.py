@@ -66,13 +66,14 @@ M_MMAP_THRESHOLD = -3
 WILDCARD_HOSTS = ("0.0.0.0", "::")
 """Wildcard hosts, which can be bound but not advertised."""
 
+KAFKA_PORT = 9092
 AMQP_PORT = 5672
 AMQP_RECORD_BYTES = 17 << 20
 """The default record size limit with AMQP: RabbitMQ's 16 MiB for the body, and room for the properties."""
 
 Address = tuple[str, int]
 HTTP = "http"
-LISTENERS = (HTTP, "native", "amqp")
+LISTENERS = (HTTP, "native", "amqp", "kafka")
 """Values of `OSError.filename` that attribute a bind error to a listener."""
 
 
@@ -94,11 +95,13 @@ class Addresses:
     node_id: int
     join: Sequence[Address]
     amqp: Address | None = None
+    kafka: Address | None = None
 
     @property
     def clients(self) -> dict[str, Address]:
         """The listen address of each enabled client protocol."""
-        return {"native": self.native} | ({"amqp": self.amqp} if self.amqp else {})
+        listeners = {"native": self.native, "amqp": self.amqp, "kafka": self.kafka}
+        return {protocol: address for protocol, address in listeners.items() if address}
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +191,7 @@ def find_addresses(settings: Settings) -> Addresses:
         initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
         join,
         _protocol_address("amqp", settings.amqp, (native[0], AMQP_PORT) if settings.all_protocols else None),
+        _protocol_address("kafka", settings.kafka, (native[0], KAFKA_PORT) if settings.all_protocols else None),
     )
 
 
@@ -312,6 +316,14 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 from gateways.amqp.server import AmqpGateway
 
                 gateways.append(AmqpGateway(tls.for_clients("amqp"), node.broker, *plan.addresses.amqp, limits))
+            if plan.addresses.kafka is not None:
+                from gateways.kafka.options import KafkaOptions
+                from gateways.kafka.server import KafkaGateway
+
+                options = KafkaOptions()
+                gateways.append(
+                    KafkaGateway(tls.for_clients("kafka"), node.broker, *plan.addresses.kafka, limits, options)
+                )
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             for each in gateways:
                 each.siblings = gateways

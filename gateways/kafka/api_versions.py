@@ -1,0 +1,50 @@
+"""ApiVersions, which advertises the registered handlers."""
+
+from __future__ import annotations
+
+import re
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.api_versions import API_VERSIONS
+from gateways.kafka.session import Handlers, Request, Response
+
+PRODUCE_KEY = 0
+FEATURES = {"group.version": (68, 0, 1), "transaction.version": (26, 5, 2)}
+"""For each feature, the API key and version that implement it, and its level."""
+_SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
+
+
+def api_versions(request: Request) -> Response:
+    body, apis = request.body, {key: api for key, (api, _) in sorted(request.session.routes.items())}
+    if request.version >= 3 and not all(
+        map(_SOFTWARE.fullmatch, (body.client_software_name, body.client_software_version))
+    ):
+        return {"error_code": Code.INVALID_REQUEST}
+    levels = {
+        name: level
+        for name, (key, version, level) in FEATURES.items()
+        if key in apis and version in apis[key].versions
+    }
+    return {
+        "error_code": Code.UNSUPPORTED_VERSION if body is None else Code.NONE,
+        "api_keys": [
+            # Older librdkafka turns compression off unless Produce 0 is advertised. Kafka advertises it too.
+            {
+                "api_key": key,
+                "min_version": 0 if key == PRODUCE_KEY else api.versions[0],
+                "max_version": api.versions[-1],
+            }
+            for key, api in apis.items()
+        ],
+        "supported_features": [
+            {"name": name, "min_version": 1, "max_version": level} for name, level in levels.items()
+        ],
+        "finalized_features_epoch": 0,
+        "finalized_features": [
+            {"name": name, "min_version_level": level, "max_version_level": level}
+            for name, level in levels.items()
+        ],
+    }
+
+
+HANDLERS: Handlers = {API_VERSIONS: api_versions}

@@ -1,0 +1,5 @@
+"""The classic consumer group protocol, and group administration."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

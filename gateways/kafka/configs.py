@@ -1,0 +1,5 @@
+"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848)."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""Fetch."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,34 @@
+"""Every API that the gateway serves."""
+
+from gateways.kafka import (
+    api_versions,
+    classic_groups,
+    configs,
+    consumer_groups,
+    fetch,
+    list_offsets,
+    metadata,
+    offsets,
+    produce,
+    producer_ids,
+    sasl,
+    topic_admin,
+    transactions,
+)
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {
+    **api_versions.HANDLERS,
+    **classic_groups.HANDLERS,
+    **configs.HANDLERS,
+    **consumer_groups.HANDLERS,
+    **fetch.HANDLERS,
+    **list_offsets.HANDLERS,
+    **metadata.HANDLERS,
+    **offsets.HANDLERS,
+    **produce.HANDLERS,
+    **producer_ids.HANDLERS,
+    **sasl.HANDLERS,
+    **topic_admin.HANDLERS,
+    **transactions.HANDLERS,
+}

@@ -1,0 +1,5 @@
+"""ListOffsets, OffsetForLeaderEpoch and DeleteRecords."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

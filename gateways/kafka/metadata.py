@@ -1,0 +1,5 @@
+"""Metadata, FindCoordinator and DescribeCluster."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""OffsetCommit, OffsetFetch and OffsetDelete."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

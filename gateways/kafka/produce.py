@@ -1,0 +1,5 @@
+"""Produce."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

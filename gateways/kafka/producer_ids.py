@@ -1,0 +1,5 @@
+"""InitProducerId."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""SASL."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,1 @@
+"""Field tables of the Kafka APIs, one module per API family."""

@@ -1,0 +1,39 @@
+"""The Kafka listener."""
+
+from __future__ import annotations
+
+from gateways.common.connection import Connection
+from gateways.common.counters import ListenerCounters
+from gateways.common.limits import ListenerLimits
+from gateways.common.listener import Listener
+from gateways.kafka.handlers import HANDLERS
+from gateways.kafka.options import KafkaOptions
+from gateways.kafka.session import Session
+from node.broker import Broker
+from plait.wire.errors import PlaitError
+from replication.runtime.environment import Environment
+
+
+class KafkaGateway(Listener):
+    protocol = "kafka"
+    logger_name = "plait.gateways.kafka"
+    tls_scheme = "security.protocol=SSL"
+    handshake = "request or SASL login"
+
+    def __init__(
+        self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits, options: KafkaOptions
+    ) -> None:
+        super().__init__(env, host, port, limits, ListenerCounters())
+        self.heartbeat_interval_s = 0
+        self._env = env
+        self._broker = broker
+        self._options = options
+        self._routes = {api.key: (api, handler) for api, handler in HANDLERS.items()}
+
+    def new_session(self, connection: Connection) -> Session:
+        client = f"kafka/{connection.number}"
+        return Session(self._env, self._broker, self.limits, self._options, client, connection, self._routes)
+
+    def encode_refusal(self, error: PlaitError) -> bytes:
+        """Return nothing, because a Kafka broker only ever answers requests."""
+        return b""

@@ -1,0 +1,339 @@
+"""Kafka state of one connection, without I/O: dispatch, response order, backpressure and closing."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from types import CoroutineType
+from typing import Any, TypeVar, cast
+
+import structlog
+import trio
+
+from gateways.common.limits import ListenerLimits
+from gateways.common.session import Driver
+from gateways.common.write_buffer import WriteBuffer
+from gateways.kafka import limits
+from gateways.kafka.codec import Malformed
+from gateways.kafka.errors import Code, KafkaError, Scope, code_of
+from gateways.kafka.frames import API_VERSIONS_KEY, REQUEST_HEADER, FrameSplitter, decode_request, encode_response
+from gateways.kafka.options import KafkaOptions
+from gateways.kafka.schema import Api
+from node.broker import Broker, BrokerSession
+from plait.wire import Buffer
+from plait.wire.errors import PlaitError, Unavailable
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Environment
+
+Response = dict[str, Any]
+Handler = Callable[["Request"], Response | Promise[Any] | Awaitable[Response | None] | None]
+Handlers = dict[Api, Handler]
+Routes = Mapping[int, tuple[Api, Handler]]
+"""The handlers by API key."""
+S = TypeVar("S")
+
+LOGIN_KEYS = (17, API_VERSIONS_KEY, 36)
+"""The requests that a client may send before it has logged in."""
+
+
+class Request:
+    """A request, from the start of its handler until its response is sent."""
+
+    __slots__ = (
+        "api",
+        "body",
+        "cancel",
+        "client_id",
+        "correlation_id",
+        "output",
+        "session",
+        "size_bytes",
+        "version",
+    )
+
+    def __init__(self, session: Session, api: Api, version: int, correlation_id: int, size_bytes: int) -> None:
+        self.session = session
+        self.api = api
+        self.version = version
+        self.correlation_id = correlation_id
+        self.size_bytes = size_bytes
+        self.client_id = ""
+        self.body: Any = None
+        self.cancel: Callable[[], None] | None = None
+        self.output: list[Buffer] | None = None
+
+    @property
+    def broker(self) -> BrokerSession:
+        return self.session.broker
+
+    def code(self, error: Exception, scope: Scope | None = None) -> Code:
+        """Return the code for an error, by default in the API's scope. Logs an unexpected exception."""
+        if not isinstance(error, KafkaError | PlaitError):
+            self.session.driver.on_internal_error(error)
+        return code_of(error, scope or self.api.scope)
+
+    def message(self, error: Exception) -> str:
+        """Return the text of an error for the client."""
+        if isinstance(error, PlaitError) and self.session.established:
+            error = self.broker.names.error(error)
+        if isinstance(error, KafkaError | PlaitError):
+            return error.message[: limits.MESSAGE_CHARACTERS_MAX]
+        return "the broker failed on this request; its log has the details"
+
+
+class Session:
+    """Implements `gateways.common.session.Session`. `client` identifies the connection to the broker."""
+
+    broker: BrokerSession
+    """Set when the client has logged in."""
+
+    def __init__(
+        self,
+        env: Environment,
+        node: Broker,
+        listener_limits: ListenerLimits,
+        options: KafkaOptions,
+        client: str,
+        driver: Driver,
+        routes: Routes,
+    ) -> None:
+        self.env = env
+        self.node = node
+        """For logins and tasks. Handlers use `broker`, which checks permissions."""
+        self.options = options
+        self.client = client
+        self.driver = driver
+        self.routes = routes
+        self.peer_host = driver.peer_host()
+        self.login = node.auth.new_login(self.peer_host, self._on_login_revoked)
+        self.established = self.closing = self.reading_paused = False
+        self.throttle_ms = self.bytes_received = 0
+        self.heartbeat_timeout_s = 0.0
+        high, low = listener_limits.outbox_bytes_high, listener_limits.outbox_bytes_low
+        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
+        self._splitter = FrameSplitter(limits.REQUEST_BYTES_MAX)
+        self._frames: deque[memoryview] = deque()
+        self._running: deque[Request] = deque()
+        self._held_bytes = 0
+        """The size of the waiting frames and the running requests."""
+        self._states: dict[object, Any] = {}
+        self._dispatching = False
+        self._finishing = False
+
+    # called by the driver
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._splitter.pending_bytes
+
+    @property
+    def has_requests(self) -> bool:
+        """Never true, because the session starts a waiting request as soon as it can."""
+        return False
+
+    @property
+    def mid_frame(self) -> bool:
+        return not self.reading_paused and self._splitter.pending_bytes > 0
+
+    def receive(self, data: Buffer) -> None:
+        if self.closing:
+            return
+        self.bytes_received += len(data)
+        frames, waiting = self._frames, len(self._frames)
+        try:
+            if not self.established and self.bytes_received > limits.LOGIN_BYTES_MAX and self.login.required:
+                raise Malformed(f"more than {limits.LOGIN_BYTES_MAX} bytes came before the login")
+            self._splitter.split(bytes(data), frames)
+        except Malformed as error:
+            self.disconnect(str(error))
+            return
+        self._held_bytes += sum(len(frames[-1 - index]) for index in range(len(frames) - waiting))
+        self.proceed()
+
+    def proceed(self) -> None:
+        """Send the responses that are next in order, and start the requests that may run."""
+        if self._dispatching or self.closing:
+            return
+        self._dispatching = True
+        running, frames = self._running, self._frames
+        try:
+            while True:
+                while running and (output := running[0].output) is not None:
+                    self._held_bytes -= running.popleft().size_bytes
+                    if output:
+                        self.write_buffer.append(output)
+                if not frames or self._finishing or self.write_buffer.full or not self._start(frames[0]):
+                    break
+        except Malformed as error:
+            self.disconnect(str(error))
+        except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
+            self.driver.on_internal_error(error)
+            self.disconnect()
+        finally:
+            self._dispatching = False
+        if self._finishing and not running:
+            self.disconnect()
+        self._adjust()
+
+    def send_heartbeat(self) -> None:
+        """Do nothing, because Kafka's connections have no heartbeats."""
+
+    def take_throttle_ms(self) -> int:
+        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        return throttle_ms
+
+    def finish(self, error: PlaitError) -> None:
+        """Wait only for pipelined requests. The others may be long polls, and clients retry them."""
+        self._finishing = True
+        if self._running and self._running[0].api.pipelined:
+            self._adjust()
+        else:
+            self.disconnect()
+
+    def end(self, error: PlaitError) -> None:
+        self.disconnect(error.message)
+
+    def close(self) -> None:
+        if self.closing:
+            return
+        self.closing = True
+        self._frames.clear()
+        self._splitter = FrameSplitter(0)
+        running = list(self._running)
+        self._running.clear()
+        for request in running:
+            if request.cancel is not None:
+                request.cancel()
+        self._states.clear()
+        self.login.close()
+        if self.established:
+            self.broker.close()
+
+    # called by handlers
+
+    def state(self, kind: Callable[[Session], S]) -> S:
+        """Return a feature's state on this connection, which is `kind(session)` on first use."""
+        state = self._states.get(kind)
+        if state is None:
+            state = self._states[kind] = kind(self)
+        return cast(S, state)
+
+    def throttle(self, throttle_ms: int) -> None:
+        """Stop reading for a while, because some clients ignore `throttle_time_ms`."""
+        self.throttle_ms = max(self.throttle_ms, throttle_ms)
+
+    def open(self, namespace: str = "") -> None:
+        """Start or replace the broker session, for the principal of `login`."""
+        broker = self.node.session(self.login.principal, namespace)
+        if self.established:
+            self.broker.close()
+        self.broker, self.established = broker, True
+
+    def disconnect(self, reason: str = "") -> None:
+        """Flush the output and close the socket. The protocol cannot carry the reason, so it is logged."""
+        if not self.closing:
+            if reason:
+                log = structlog.get_logger("plait.gateways.kafka")
+                log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
+            self.close()
+            self.driver.session_closing()
+
+    def _start(self, frame: memoryview) -> bool:
+        """Start the first waiting request, unless it must wait for the running ones. Raises Malformed."""
+        if len(frame) < REQUEST_HEADER.size:
+            raise Malformed(f"a request of {len(frame)} bytes is shorter than its header")
+        key, version, correlation_id, _ = REQUEST_HEADER.unpack_from(frame)
+        if key not in self.routes:
+            raise Malformed(f"API key {key} is not supported")
+        api, handler = self.routes[key]
+        if self._running and not (api.pipelined and self._running[-1].api is api):
+            return False
+        if not self.established:
+            if not self.login.required:
+                self.login.skip()
+                self.open()
+            elif key not in LOGIN_KEYS:
+                raise Malformed(f"{api.name} came before a login; configure SASL PLAIN or SCRAM-SHA-256")
+        request = Request(self, api, version, correlation_id, len(frame))
+        if version in api.versions:
+            request.client_id, request.body = decode_request(api, version, frame)
+        elif key == API_VERSIONS_KEY:
+            request.version = 0  # its handler reports the supported versions to a request without a body
+        else:
+            raise Malformed(f"{api.name} version {version} is not supported; use a newer client")
+        self._frames.popleft()
+        self._running.append(request)
+        self._call(handler, request)
+        return True
+
+    def _call(self, handler: Handler, request: Request) -> None:
+        try:
+            result = handler(request)
+        except Exception as error:  # `_fail` logs a bug
+            self._fail(request, error)
+            return
+        if isinstance(result, Promise):
+            request.cancel = result.abandon
+            result.then(
+                lambda done: self._fail(request, done.error) if done.error else self._reply(request, done.value)
+            )
+            if self.closing:
+                result.abandon()
+        elif isinstance(result, CoroutineType):
+            scope = trio.CancelScope()
+            request.cancel = scope.cancel
+            self.node.tasks.spawn("kafka request", self._await, request, result, scope)
+        else:
+            self._reply(request, cast("Response | None", result))
+
+    async def _await(self, request: Request, result: Awaitable[Response | None], scope: trio.CancelScope) -> None:
+        with scope:
+            try:
+                response = await result
+            except Exception as error:  # `_fail` logs a bug
+                self._fail(request, error)
+            else:
+                self._reply(request, response)
+
+    def _reply(self, request: Request, response: Response | None) -> None:
+        request.cancel = None
+        if self.closing:
+            return
+        try:
+            request.output = (
+                []
+                if response is None
+                else encode_response(request.api, request.version, request.correlation_id, response)
+            )
+        except Exception as error:  # a response that does not match its schema is a bug
+            self.driver.on_internal_error(error)
+            self.disconnect()
+        self.proceed()
+
+    def _fail(self, request: Request, error: Exception) -> None:
+        """Report an error of the whole request."""
+        code, message = request.code(error), request.message(error)
+        names = {each.name for each in request.api.response if request.version in each.versions}
+        if "error_code" in names:
+            self._reply(
+                request, {"error_code": code} | ({"error_message": message} if "error_message" in names else {})
+            )
+        else:
+            self.disconnect(f"{request.api.name} failed: {message}")
+
+    def _adjust(self) -> None:
+        """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
+        if self.closing:
+            return
+        was_paused = self.reading_paused
+        self.reading_paused = (
+            self.write_buffer.full
+            or self._finishing
+            or self._held_bytes > limits.HELD_BYTES_MAX
+            or len(self._frames) + len(self._running) > (limits.REQUESTS_MAX if self.established else 0)
+        )
+        if was_paused and not self.reading_paused:
+            self.driver.reading_resumed()
+
+    def _on_login_revoked(self, reason: str) -> None:
+        self.finish(Unavailable(reason))

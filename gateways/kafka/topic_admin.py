@@ -1,0 +1,5 @@
+"""CreateTopics, DeleteTopics and CreatePartitions."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""Transactions."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}
