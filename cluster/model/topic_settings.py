@@ -39,6 +39,9 @@ OVERFLOWS: tuple[Overflow, ...] = ("refuse", "block", "drop-oldest", "dead-lette
 Cleanup = Literal["delete", "compact", "compact,delete"]
 CLEANUPS: tuple[Cleanup, ...] = ("delete", "compact", "compact,delete")
 
+Timestamps = Literal["create", "append"]
+TIMESTAMPS: tuple[Timestamps, ...] = ("create", "append")
+
 PARTITIONS_MAX = 1_024
 """Maximum partitions per topic or queue."""
 REPLICAS_MAX = 7
@@ -191,6 +194,8 @@ class TopicSettings:
         None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
+    timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
+    """Whether records keep the producer's timestamp ("create") or get the time they are stored ("append")."""
     attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
     """What a gateway records about the declaration. The broker does not interpret it."""
 
@@ -277,6 +282,10 @@ def has_dead_letter_target(settings: Settings) -> bool:
     """Return whether a dead-letter queue or exchange is set."""
     routed = isinstance(settings, QueueSettings) and settings.dead_letter_exchange is not None
     return routed or settings.dead_letter is not None
+
+
+def stamps_append_time(settings: Settings) -> bool:
+    return isinstance(settings, TopicSettings) and settings.timestamps == "append"
 
 
 def pinned_node(settings: Settings) -> int:

@@ -16,7 +16,7 @@ import trio
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import QueueSettings
+from cluster.model.topic_settings import QueueSettings, stamps_append_time
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
 from node.groups.disk_alarms import quorum_disk_pressure
@@ -97,6 +97,7 @@ class Partition(Actor):
         )
         self.cleaner = LogCleaner(self.name, self.state, log, context, post, self.schedule_turn)
         self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+        self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(context, self.state, log)
 
     def driven_by(self, group: Group) -> None:
@@ -110,6 +111,7 @@ class Partition(Actor):
             self.publishes.settings = topic.settings
         self.movers.apply_settings(topic.settings)
         self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+        self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.update_limits()
         self.post(SettingsChanged(), always=True)
 

@@ -90,6 +90,7 @@ class PartitionLeader:
         self._state = state = replica.state
         self._publishes = replica.publishes
         self._publishes.evict = self._evict
+        self._publishes.term = term
         self._fetches = replica.fetches
         self._dispatcher = dispatcher = replica.dispatcher
         self._policy = replica.policy

@@ -34,6 +34,7 @@ from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned
 from plait.wire.errors import BadRequest, Closed, NotFound, OutcomeUnknown, Overloaded, PlaitError
+from plait.wire.header import with_max_timestamp
 from replication.machine.interface import Proposal
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
@@ -113,6 +114,10 @@ class PublishHandler:
         self.features: Callable[[], int] = lambda: FEATURES
         self.needs_keys = False
         """Whether records must have keys because the topic is compacted."""
+        self.stamps_append_time = False
+        """Whether the leader replaces the producer's timestamps with its own (Kafka's LogAppendTime)."""
+        self.term = 0
+        """The leader's Raft term, which each batch stores as its leader epoch."""
         self._name = name
         self._partition = partition
         self._state = state
@@ -343,7 +348,10 @@ class PublishHandler:
 
     def _propose(self, publish: Publish) -> None:
         header = publish.header
-        parts = assigned(publish.batch, self.proposed_next, 0)
+        batch = publish.batch
+        if self.stamps_append_time:
+            batch = with_max_timestamp(batch, self.log_time_ms, append_time=True)
+        parts = assigned(batch, self.proposed_next, self.term)
         attributes = self._attributes(publish)
         payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes)
         if publish.origin != NO_FORWARD_ID:

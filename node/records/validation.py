@@ -19,6 +19,7 @@ from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_
 from plait.wire.batch import BatchHeader, BatchLimits, check_records, checked_records, decompress_body
 from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
+from plait.wire.header import with_max_timestamp
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
 
@@ -38,18 +39,19 @@ DECOMPRESSED_BYTES = 16 << 20
 
 def check_batch(
     batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int, max_decoded_bytes: int
-) -> BatchHeader:
+) -> Buffer:
     """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
-    `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
+    Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
+    time rely on it. `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
     """
     max_bytes = DECOMPRESSED_BYTES
     if features >= ACCOUNTING_FEATURE:  # older nodes cannot read a larger batch
         max_bytes = max(max_bytes, limits.max_batch_bytes)
     body = decompress_body(batch, header, min(max_decoded_bytes, max_bytes))
     max_headers = INLINE_HEADERS_MAX if max_decoded_bytes < DECODED_BYTES_MAX else BATCH_HEADERS_MAX
-    check_records(body, header, limits.max_record_bytes, max_headers)
-    return header
+    highest_ms = check_records(body, header, limits.max_record_bytes, max_headers)
+    return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
 
 @dataclass(slots=True)

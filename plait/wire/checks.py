@@ -8,7 +8,7 @@ from typing import Protocol
 from plait.wire import Buffer
 from plait.wire.errors import BatchInvalid, RecordTooLarge
 from plait.wire.header import HEADER_BYTES, BatchHeader, checksum, read_header
-from plait.wire.records import read_headers, records_of
+from plait.wire.records import as_bytes, read_headers
 from plait.wire.varint import read_varint
 
 RECORD_BYTES_MIN = 7
@@ -110,22 +110,41 @@ def check_records(
     header: BatchHeader,
     max_record_bytes: int = MAX_RECORD_BYTES,
     max_headers: int = BATCH_HEADERS_MAX,
-) -> None:
+) -> int:
     """Check that every record of a decompressed batch can be decoded and is within the limits.
 
-    `max_headers` is for the whole batch. Raises BatchInvalid or RecordTooLarge.
+    Returns the highest timestamp. `max_headers` is for the whole batch. Raises BatchInvalid or RecordTooLarge.
+    This runs for every published record, so it skips keys and values and creates no objects.
     """
+    data = as_bytes(body)
+    size = len(data)
+    append_time = header.timestamp_type == "append"
+    base_ms = header.max_timestamp_ms if append_time else header.base_timestamp_ms
     measured: dict[bytes, tuple[int, int]] = {}  # most records repeat the headers of another one
-    headers = 0
-    for delta, record in enumerate(records_of(body, header)):
-        if record.offset != header.base_offset + delta:
-            raise BatchInvalid(
-                f"record {delta} says offset delta {record.offset - header.base_offset}; {_NOT_STORED}"
-            )
-        if not -1 <= record.timestamp_ms <= TIMESTAMP_MS_MAX:
-            raise BatchInvalid(f"record {delta} has the timestamp {record.timestamp_ms}; {_NOT_STORED}")
-        size_bytes = len(record.key or b"") + len(record.value or b"")
-        if (packed := record.packed_headers) != b"\0":
+    at = headers = 0
+    highest_ms = -1
+    for index in range(header.count):
+        length, at = read_varint(data, at)
+        end = at + length
+        delta_ms, at = read_varint(data, at + 1)  # skips the unused attributes byte
+        delta, at = read_varint(data, at)
+        key_bytes, at = read_varint(data, at)
+        size_bytes = max(key_bytes, 0)
+        value_bytes, at = read_varint(data, at + size_bytes)
+        if value_bytes > 0:
+            at += value_bytes
+            size_bytes += value_bytes
+        if key_bytes < -1 or value_bytes < -1 or not at < end <= size:
+            raise BatchInvalid(f"the batch is damaged: the parts of record {index} do not fit its length")
+        if delta != index:
+            raise BatchInvalid(f"record {index} says offset delta {delta}; {_NOT_STORED}")
+        timestamp_ms = base_ms if append_time else base_ms + delta_ms
+        if timestamp_ms != highest_ms:
+            if not -1 <= timestamp_ms <= TIMESTAMP_MS_MAX:
+                raise BatchInvalid(f"record {index} has the timestamp {timestamp_ms}; {_NOT_STORED}")
+            highest_ms = max(highest_ms, timestamp_ms)
+        if at + 1 != end or data[at]:
+            packed = data[at:end]
             count, header_bytes = measured.get(packed) or measured.setdefault(packed, _measure_headers(packed))
             size_bytes += header_bytes
             headers += count
@@ -133,6 +152,10 @@ def check_records(
                 raise BatchInvalid(f"the batch has over {max_headers} headers; {_NOT_STORED}: send smaller ones")
         if size_bytes > max_record_bytes:
             raise too_large("record", size_bytes, max_record_bytes)
+        at = end
+    if at != size:
+        raise BatchInvalid(f"the batch is damaged at byte {at} of its records: bytes follow the last record")
+    return highest_ms
 
 
 def _measure_headers(packed: bytes) -> tuple[int, int]:

@@ -150,3 +150,13 @@ def transactional(batch: Buffer) -> bytearray:
     marked[CRC_START + 1] |= TRANSACTIONAL
     START.pack_into(marked, 0, *START.unpack_from(marked)[:4], checksum(marked))
     return marked
+
+
+def with_max_timestamp(batch: Buffer, timestamp_ms: int, *, append_time: bool = False) -> bytearray:
+    """Return a copy of a batch with a new `max_timestamp_ms` and CRC. `append_time` applies it to every record."""
+    stamped = bytearray(batch)
+    attributes, last_delta, base_ms, _, *rest = COVERED.unpack_from(stamped, CRC_START)
+    attributes |= TIMESTAMP_APPEND if append_time else 0
+    COVERED.pack_into(stamped, CRC_START, attributes, last_delta, base_ms, timestamp_ms, *rest)
+    START.pack_into(stamped, 0, *START.unpack_from(stamped)[:4], checksum(stamped))
+    return stamped

@@ -35,6 +35,13 @@ def varint(value: int) -> bytes:
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
     """Decode a signed varint and return (value, next position). Raises BatchInvalid."""
+    if at + 1 < len(data):  # one or two bytes are by far the most common
+        low = data[at]
+        if low < 0x80:
+            return (low >> 1) ^ -(low & 1), at + 1
+        high = data[at + 1]
+        if high < 0x80:
+            return ((low >> 1) - 64 + high * 64) ^ -(low & 1), at + 2
     rest, end = read_unsigned(data, at)
     return (rest >> 1) ^ -(rest & 1), end
 

@@ -45,7 +45,9 @@ async def test_time_search_tolerates_an_undecodable_batch(tmp_path: Path) -> Non
         broker = node.broker
         await broker.admin.create("topic", "events", {}).wait()
         await broker.publisher.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
-        with patch("node.broker.publisher.check_batch"):  # older brokers stored it unchecked
+        with patch(
+            "node.broker.publisher.check_batch", lambda batch, *_: batch
+        ):  # older brokers stored it unchecked
             await broker.publisher.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):
             assert (await broker.reader.locate("events", 0, 900).wait()).offset == 1

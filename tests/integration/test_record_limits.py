@@ -124,7 +124,9 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
     (tmp_path / "data").mkdir()
     async with running_node(tmp_path / "data") as node:
         await node.broker.admin.create("topic", "old", {"retention_ms": None}).wait()
-        with patch("node.broker.publisher.check_batch"):  # older brokers stored it unchecked
+        with patch(
+            "node.broker.publisher.check_batch", lambda batch, *_: batch
+        ):  # older brokers stored it unchecked
             await node.broker.publisher.publish("old", 0, builder.build(), "c").wait()
     with BrokerProcess(tmp_path) as broker:
         async with plait.connect(broker.address) as client:
@@ -147,4 +149,4 @@ def test_many_headers_are_not_validated_on_the_event_loop() -> None:
     header = read_header(batch)
     with pytest.raises(BatchInvalid):
         check_batch(batch, header, BatchLimits(), ACCOUNTING_FEATURE, INLINE_BYTES_MAX)
-    assert check_batch(batch, header, BatchLimits(), ACCOUNTING_FEATURE, DECODED_BYTES_MAX) == header
+    assert check_batch(batch, header, BatchLimits(), ACCOUNTING_FEATURE, DECODED_BYTES_MAX) is batch
