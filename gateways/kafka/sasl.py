@@ -1,5 +1,87 @@
-"""SASL."""
+"""Logins with SASL PLAIN and SCRAM-SHA-256."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Awaitable, Callable
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
+from gateways.kafka.session import Handlers, Request, Response, Session
+from plait.wire.errors import AuthenticationFailed, PlaitError
+
+PLAIN = "PLAIN"
+SCRAM = "SCRAM-SHA-256"
+
+
+class Exchange:
+    """The progress of a connection's login. Each step takes the client's token and returns the broker's."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.begun = False
+        self._step: Callable[[str], Awaitable[str]] | None = None
+
+    def begin(self, mechanism: str) -> None:
+        self.begun = True
+        self._step = self._plain if mechanism == PLAIN else self._scram_first
+
+    async def advance(self, token: bytes) -> bytes:
+        """Raises KafkaError or PlaitError."""
+        step, self._step = self._step, None
+        if step is None:
+            raise KafkaError(Code.ILLEGAL_SASL_STATE, "no login is in progress; send SaslHandshake first")
+        try:
+            text = token.decode()
+        except UnicodeDecodeError:
+            raise AuthenticationFailed("the SASL token is not UTF-8") from None
+        return (await step(text)).encode()
+
+    async def _plain(self, token: str) -> str:
+        if token.count("\0") != 2:
+            raise AuthenticationFailed("the PLAIN token has no user name and password")
+        acting_as, user, password = token.split("\0")
+        if acting_as not in ("", user):
+            raise AuthenticationFailed(f"the authorization id {acting_as!r:.300} must be empty or the user name")
+        await self._session.login.check_password(user, password)
+        self._session.open()
+        return ""
+
+    async def _scram_first(self, token: str) -> str:
+        self._step = self._scram_final
+        return await self._session.login.start_scram(token).wait()
+
+    async def _scram_final(self, token: str) -> str:
+        proof = self._session.login.finish_scram(token)
+        self._session.open()
+        return proof
+
+
+def handshake(request: Request) -> Response:
+    session, mechanism = request.session, request.body.mechanism
+    exchange = session.state(Exchange)
+    # Without authentication, any password passes. SCRAM cannot, because the broker must prove that it knows it.
+    mechanisms = [PLAIN, SCRAM] if session.login.required else [PLAIN]
+    if exchange.begun or mechanism not in mechanisms:
+        session.close_after_responses()
+        code = Code.ILLEGAL_SASL_STATE if exchange.begun else Code.UNSUPPORTED_SASL_MECHANISM
+        return {"error_code": code, "mechanisms": mechanisms}
+    exchange.begin(mechanism)
+    session.bare_tokens = request.version == 0
+    return {"mechanisms": mechanisms}
+
+
+async def authenticate(request: Request) -> Response | None:
+    session = request.session
+    try:
+        return {"auth_bytes": await session.state(Exchange).advance(request.body.auth_bytes)}
+    except (KafkaError, PlaitError) as error:
+        # Clients give up after an error code, but reconnect after a disconnect.
+        if session.bare_tokens or (isinstance(error, PlaitError) and error.retriable):
+            session.disconnect(f"the login failed: {error.message}")
+            return None
+        session.close_after_responses()
+        code = error.code if isinstance(error, KafkaError) else Code.SASL_AUTHENTICATION_FAILED
+        return {"error_code": code, "error_message": request.message(error)}
+
+
+HANDLERS: Handlers = {SASL_HANDSHAKE: handshake, SASL_AUTHENTICATE: authenticate}

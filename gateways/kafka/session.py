@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from types import CoroutineType
+from types import CoroutineType, SimpleNamespace
 from typing import Any, TypeVar, cast
 
 import structlog
@@ -16,9 +16,17 @@ from gateways.common.write_buffer import WriteBuffer
 from gateways.kafka import limits
 from gateways.kafka.codec import Malformed
 from gateways.kafka.errors import Code, KafkaError, Scope, code_of
-from gateways.kafka.frames import API_VERSIONS_KEY, REQUEST_HEADER, FrameSplitter, decode_request, encode_response
+from gateways.kafka.frames import (
+    API_VERSIONS_KEY,
+    REQUEST_HEADER,
+    SIZE,
+    FrameSplitter,
+    decode_request,
+    encode_response,
+)
 from gateways.kafka.options import KafkaOptions
 from gateways.kafka.schema import Api
+from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, Unavailable
@@ -32,8 +40,10 @@ Routes = Mapping[int, tuple[Api, Handler]]
 """The handlers by API key."""
 S = TypeVar("S")
 
-LOGIN_KEYS = (17, API_VERSIONS_KEY, 36)
+LOGIN_KEYS = (SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key, API_VERSIONS_KEY)
 """The requests that a client may send before it has logged in."""
+BARE_TOKEN = -1
+"""The version of a SaslAuthenticate request that came without a header."""
 
 
 class Request:
@@ -80,6 +90,13 @@ class Request:
             return error.message[: limits.MESSAGE_CHARACTERS_MAX]
         return "the broker failed on this request; its log has the details"
 
+    def encode(self, response: Response | None) -> list[Buffer]:
+        if response is None:
+            return []
+        if self.version == BARE_TOKEN:
+            return [SIZE.pack(len(response["auth_bytes"])), response["auth_bytes"]]
+        return encode_response(self.api, self.version, self.correlation_id, response)
+
 
 class Session:
     """Implements `gateways.common.session.Session`. `client` identifies the connection to the broker."""
@@ -109,6 +126,8 @@ class Session:
         self.established = self.closing = self.reading_paused = False
         self.throttle_ms = self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
+        self.bare_tokens = False
+        """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
         high, low = listener_limits.outbox_bytes_high, listener_limits.outbox_bytes_low
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
         self._splitter = FrameSplitter(limits.REQUEST_BYTES_MAX)
@@ -222,12 +241,16 @@ class Session:
         """Stop reading for a while, because some clients ignore `throttle_time_ms`."""
         self.throttle_ms = max(self.throttle_ms, throttle_ms)
 
-    def open(self, namespace: str = "") -> None:
+    def close_after_responses(self) -> None:
+        """Start no more requests, and disconnect when the running ones have responses."""
+        self._finishing = True
+
+    def open(self) -> None:
         """Start or replace the broker session, for the principal of `login`."""
-        broker = self.node.session(self.login.principal, namespace)
+        broker = self.node.session(self.login.principal, "")
         if self.established:
             self.broker.close()
-        self.broker, self.established = broker, True
+        self.broker, self.established, self.bare_tokens = broker, True, False
 
     def disconnect(self, reason: str = "") -> None:
         """Flush the output and close the socket. The protocol cannot carry the reason, so it is logged."""
@@ -240,6 +263,8 @@ class Session:
 
     def _start(self, frame: memoryview) -> bool:
         """Start the first waiting request, unless it must wait for the running ones. Raises Malformed."""
+        if self.bare_tokens:
+            return self._start_token(frame)
         if len(frame) < REQUEST_HEADER.size:
             raise Malformed(f"a request of {len(frame)} bytes is shorter than its header")
         key, version, correlation_id, _ = REQUEST_HEADER.unpack_from(frame)
@@ -261,12 +286,21 @@ class Session:
             request.version = 0  # its handler reports the supported versions to a request without a body
         else:
             raise Malformed(f"{api.name} version {version} is not supported; use a newer client")
-        self._frames.popleft()
-        self._running.append(request)
+        self._call(handler, request)
+        return True
+
+    def _start_token(self, frame: memoryview) -> bool:
+        if self._running:
+            return False
+        api, handler = self.routes[SASL_AUTHENTICATE.key]
+        request = Request(self, api, BARE_TOKEN, 0, len(frame))
+        request.body = SimpleNamespace(auth_bytes=bytes(frame))
         self._call(handler, request)
         return True
 
     def _call(self, handler: Handler, request: Request) -> None:
+        self._frames.popleft()
+        self._running.append(request)
         try:
             result = handler(request)
         except Exception as error:  # `_fail` logs a bug
@@ -300,11 +334,7 @@ class Session:
         if self.closing:
             return
         try:
-            request.output = (
-                []
-                if response is None
-                else encode_response(request.api, request.version, request.correlation_id, response)
-            )
+            request.output = request.encode(response)
         except Exception as error:  # a response that does not match its schema is a bug
             self.driver.on_internal_error(error)
             self.disconnect()
