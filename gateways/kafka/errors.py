@@ -184,8 +184,8 @@ def code_of(error: Exception, scope: Scope) -> Code:
         return error.code
     if not isinstance(error, PlaitError):
         return Code.UNKNOWN_SERVER_ERROR
-    code = _SCOPED[scope].get(type(error)) or _COMMON.get(type(error))
-    if code is not None:
-        return code
+    for kind in type(error).__mro__:
+        if code := _SCOPED[scope].get(kind) or _COMMON.get(kind):
+            return code
     transient = error.retriable or error.unknown or isinstance(error, errors.Closed)
     return _TRANSIENT[scope] if transient else Code.UNKNOWN_SERVER_ERROR

@@ -15,9 +15,11 @@ def encode_request(api, version, body, correlation_id=0):
 
 
 class RawClient:
-    def __init__(self, address):
+    def __init__(self, address, tls=None):
         host, port = address.rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)), timeout=30)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
         self._input = self.socket.makefile("rb")
 
     def __enter__(self):

@@ -1,5 +1,7 @@
 """Version negotiation, framing and bad input."""
 
+import struct
+
 import pytest
 
 from gateways.kafka.errors import Code
@@ -25,3 +27,27 @@ def test_a_newer_client_learns_the_supported_versions(raw):
     assert response.error_code == Code.UNSUPPORTED_VERSION
     assert [each.max_version for each in response.api_keys if each.api_key == API_VERSIONS.key] == [4]
     assert raw.call(API_VERSIONS, 4, **SOFTWARE).error_code == Code.NONE
+
+
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (b"GET / HTTP/1.1\r\n\r\n", "a request has 1195725856 bytes"),
+        (b"\xff\xff\xff\xff", "a request has -1 bytes"),
+        (b"\0\0\0\0", "shorter than its header"),
+        (struct.pack(">ihhih", 10, 999, 0, 0, 0), "API key 999 is not supported"),
+        (struct.pack(">ihhih", 10, 17, 9, 0, 0), "SaslHandshake version 9 is not supported"),
+        (struct.pack(">ihhihh", 12, 17, 1, 0, 0, 500), "truncated"),
+    ],
+)
+def test_bad_input_closes_only_its_connection(broker, raw, data, reason):
+    with broker.raw() as bad:
+        bad.socket.sendall(data)
+        assert bad.receive_frame() is None
+    assert reason in broker.log.read_text()
+    assert raw.call(API_VERSIONS, 0).error_code == Code.NONE
+
+
+def test_many_requests_in_one_write_are_answered_in_order(raw):
+    raw.socket.sendall(b"".join(encode_request(API_VERSIONS, 0, {}, number) for number in range(3000)))
+    assert [int.from_bytes(raw.receive_frame()[:4]) for _ in range(3000)] == list(range(3000))
