@@ -1,0 +1,160 @@
+"""Classic consumer group operations: validates each request and calls the group's coordinator."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TypeVar
+
+from cluster.consumer_groups.classic import CLASSIC_GROUP_BYTES_MAX, CLASSIC_GROUP_MEMBERS_MAX
+from cluster.consumer_groups.classic_commands import Assignment, MemberProfile
+from cluster.consumer_groups.membership import SESSION_MS_MAX, SESSION_MS_MIN
+from cluster.model.features import check_features
+from cluster.model.names import check_subscription_name
+from node.broker.requests import map_result, spawn_request
+from node.coordinator.classic_coordinator import Caller, Joined, Synced
+from node.coordinator.group_reports import GroupReport
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.metadata.service import Metadata
+from node.routing.rpc_client import RpcClient
+from node.rpc.base import LocalReplicas, Rpc
+from node.rpc.classic_groups import (
+    ClassicHeartbeatRpc,
+    DeleteGroupRpc,
+    IssueMemberIdRpc,
+    JoinClassicRpc,
+    LeaveClassicRpc,
+    ReportGroupsRpc,
+    SyncClassicRpc,
+)
+from plait.wire.errors import BadRequest, LimitReached, PlaitError, SettingInvalid
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Tasks
+
+__all__ = ["Assignment", "Caller", "ClassicGroupService", "GroupReport", "Joined", "MemberProfile", "Synced"]
+
+T = TypeVar("T")
+CLASSIC_GROUPS_FEATURE = 6
+"""The first feature level with classic consumer groups."""
+MEMBER_PROTOCOLS_MAX = 100
+"""Maximum assignment protocols that one member offers."""
+MEMBER_ID_CHARACTERS_MAX = 512
+"""Maximum length of a member id or an instance id."""
+
+
+class ClassicGroupService:
+    """Kafka's classic consumer groups (`Broker.classic_groups`).
+
+    A member that must join again gets StaleGeneration, whose `reason` is "unknown_member", "illegal_generation",
+    "fenced_instance" or "rebalancing".
+    """
+
+    def __init__(self, metadata: Metadata, rpc: RpcClient, tasks: Tasks, replicas: LocalReplicas) -> None:
+        self._metadata = metadata
+        self._rpc = rpc
+        self._tasks = tasks
+        self._replicas = replicas
+
+    def issue_id(self, group: str, member_id: str) -> Promise[None]:
+        """Allow a new member to join with `member_id`."""
+        return self._call(group, IssueMemberIdRpc(group, member_id))
+
+    def join(self, group: str, member_id: str, is_new: bool, profile: MemberProfile) -> Promise[Joined]:
+        """Join a group and wait for the next generation. Unless `is_new`, the id must be a member's or issued.
+
+        Rejects with SettingInvalid for the session timeout, with LimitReached, or with an error whose `reason` is
+        "inconsistent_protocol".
+        """
+        try:
+            _check_profile(member_id, profile)
+        except PlaitError as error:
+            return rejected(error)
+        return self._call(group, JoinClassicRpc(group, member_id, is_new, profile))
+
+    def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
+        """Wait for the caller's assignment. The group's leader passes the `assignments` by member id."""
+        size_bytes = sum(len(member_id) + len(each.opaque) for member_id, each in assignments.items())
+        if size_bytes > CLASSIC_GROUP_BYTES_MAX:
+            return rejected(_too_large_error("the assignments", size_bytes))
+        return self._call(group, SyncClassicRpc(group, caller, assignments))
+
+    def heartbeat(self, group: str, caller: Caller) -> Promise[None]:
+        return self._call(group, ClassicHeartbeatRpc(group, caller))
+
+    def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
+        """Remove members, given as (member id or "", instance id). Return each one's `reason` for failing, or ""."""
+        try:
+            if len(members) > CLASSIC_GROUP_MEMBERS_MAX:
+                raise BadRequest(f"at most {CLASSIC_GROUP_MEMBERS_MAX:,} members can leave, not {len(members):,}")
+            for member in members:
+                _check_ids(*member)
+        except PlaitError as error:
+            return rejected(error)
+        return self._call(group, LeaveClassicRpc(group, members))
+
+    def delete(self, group: str) -> Promise[None]:
+        """Delete a group of any type with its offsets. Rejects with NotFound, or with InUse if it has members."""
+        return self._call(group, DeleteGroupRpc(group))
+
+    def describe(self, group: str) -> Promise[GroupReport | None]:
+        """Report a group of any type, or None if it does not exist. Its `topics` include those of `topic_ids`."""
+        found = self._call(group, ReportGroupsRpc(group))
+        return map_result(found, lambda reports: self._with_topic_names(reports[0]) if reports else None)
+
+    def coordinated_here(self) -> Promise[list[GroupReport]]:
+        """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""
+        return spawn_request(self._tasks, "groups", self._coordinated_here())
+
+    async def _coordinated_here(self) -> list[GroupReport]:
+        catalogue = self._metadata.catalogue
+        check_features(CLASSIC_GROUPS_FEATURE, catalogue.features)
+        # Asking every coordinator waits for elections, during which no node would report the groups.
+        pending = {each: self._rpc.call(each, ReportGroupsRpc("")) for each in coordinator_groups(catalogue)}
+        found: list[GroupReport] = []
+        for raft_group, promise in pending.items():
+            reports = await promise.wait()
+            local = self._replicas.coordinator(raft_group)
+            if local is not None and local.replica.ready:
+                found += map(self._with_topic_names, reports)
+        return found
+
+    def _with_topic_names(self, report: GroupReport) -> GroupReport:
+        topics = map(self._metadata.catalogue.topic_by_id, report.topic_ids)
+        return replace(report, topics=sorted({*report.topics, *(each.name for each in topics if each is not None)}))
+
+    def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
+        try:
+            check_features(CLASSIC_GROUPS_FEATURE, self._metadata.catalogue.features)
+            check_subscription_name(group)
+            return self._rpc.call(coordinator_of(self._metadata.catalogue, group), request)
+        except PlaitError as error:
+            return rejected(error)
+
+
+def _check_ids(member_id: str, instance_id: str | None) -> None:
+    for each in (member_id, instance_id or ""):
+        if len(each) > MEMBER_ID_CHARACTERS_MAX:
+            raise BadRequest(
+                f"a member or instance id may have at most {MEMBER_ID_CHARACTERS_MAX} characters, got {each!r:.60}"
+            )
+
+
+def _check_profile(member_id: str, profile: MemberProfile) -> None:
+    _check_ids(member_id, profile.instance_id)
+    if not SESSION_MS_MIN <= profile.session_ms <= SESSION_MS_MAX:
+        raise SettingInvalid(
+            f"the session timeout must be from {SESSION_MS_MIN:,} to {SESSION_MS_MAX:,} ms, "
+            f"not {profile.session_ms:,}"
+        )
+    if len(profile.protocols) > MEMBER_PROTOCOLS_MAX:
+        raise BadRequest(f"a member may offer {MEMBER_PROTOCOLS_MAX} protocols, not {len(profile.protocols):,}")
+    size_bytes = sum(len(name) + len(metadata) for name, metadata in profile.protocols)
+    if size_bytes > CLASSIC_GROUP_BYTES_MAX:
+        raise _too_large_error("the member's protocols", size_bytes)
+
+
+def _too_large_error(what: str, size_bytes: int) -> LimitReached:
+    return LimitReached(
+        f"{what} have {size_bytes:,} bytes, and a group may store {CLASSIC_GROUP_BYTES_MAX:,}; nothing was done: "
+        "split the group",
+        limit=CLASSIC_GROUP_BYTES_MAX,
+    )

@@ -1,0 +1,76 @@
+"""Describes a coordinator partition's groups of all types, for Kafka's admin requests and `plait group`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.consumer_groups.classic import EMPTY, STABLE, ClassicGroup, ClassicGroups
+from cluster.consumer_groups.membership import GroupMembership
+from node.coordinator.offsets import OffsetStore
+
+EMPTY_GROUP_MS = 600_000
+"""How long a classic group that has neither members nor offsets is still reported."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberReport:
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    client_host: str
+    metadata: bytes
+    """Empty unless the group is stable, like `assignment`."""
+    assignment: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class GroupReport:
+    name: str
+    is_classic: bool
+    """False if the broker assigns the partitions. A name that has only offsets counts as an empty classic group."""
+    state: str
+    protocol_type: str
+    protocol: str
+    topics: list[str]
+    """The topics to which members of a classic group subscribe."""
+    topic_ids: list[int]
+    """The topics in which the group has offsets or partitions assigned by the broker."""
+    members: list[MemberReport]
+    """The members of a classic group. Empty in a list of all groups."""
+
+
+def report_groups(
+    classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore, name: str, now_ms: int
+) -> list[GroupReport]:
+    """Report one group if it exists, or all groups if `name` is empty."""
+    reports = []
+    for each in [name] if name else sorted({*classic.names(), *assigned.names(), *offsets.names()}):
+        topic_ids = offsets.topic_ids(each)
+        if (found := assigned.group(each)) is not None:
+            state = STABLE if found.owners == found.targets else "Reconciling"
+            topic_ids = sorted({*topic_ids, *found.partitions})
+            reports.append(GroupReport(each, False, state, "consumer", "", [], topic_ids, []))
+            continue
+        group = classic.group(each) or ClassicGroup()
+        if group.state != EMPTY or topic_ids or now_ms < group.emptied_ms + EMPTY_GROUP_MS:
+            members = _report_members(group) if name else []
+            protocol = group.protocol if group.state == STABLE else ""
+            reports.append(
+                GroupReport(each, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members)
+            )
+    return reports
+
+
+def _report_members(group: ClassicGroup) -> list[MemberReport]:
+    return [
+        MemberReport(
+            member_id,
+            member.profile.instance_id,
+            member.profile.client_id,
+            member.profile.client_host,
+            dict(member.profile.protocols)[group.protocol] if group.state == STABLE else b"",
+            member.assignment.opaque if group.state == STABLE else b"",
+        )
+        for member_id, member in group.members.items()
+    ]
