@@ -81,7 +81,7 @@ class ClassicGroupService:
         return self._call(group, ClassicHeartbeatRpc(group, caller))
 
     def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
-        """Remove members, given as (member id or "", instance id). Return each one's `reason` for failing, or ""."""
+        """Remove members, given as (member id or "", instance id). Return for each a `reason`, or ""."""
         try:
             if len(members) > CLASSIC_GROUP_MEMBERS_MAX:
                 raise BadRequest(f"at most {CLASSIC_GROUP_MEMBERS_MAX:,} members can leave, not {len(members):,}")
@@ -119,7 +119,9 @@ class ClassicGroupService:
 
     def _with_topic_names(self, report: GroupReport) -> GroupReport:
         topics = map(self._metadata.catalogue.topic_by_id, report.topic_ids)
-        return replace(report, topics=sorted({*report.topics, *(each.name for each in topics if each is not None)}))
+        return replace(
+            report, topics=sorted({*report.topics, *(each.name for each in topics if each is not None)})
+        )
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:

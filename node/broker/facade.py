@@ -11,6 +11,7 @@ from node.broker.access.permissions import PermissionAdmin
 from node.broker.access.session import BrokerSession
 from node.broker.admin import TopicAdmin
 from node.broker.auth import Authenticator
+from node.broker.classic_groups import ClassicGroupService
 from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer import Attachments
 from node.broker.consumer_groups import ConsumerGroups
@@ -95,6 +96,7 @@ class Broker:
         )
         self.receiver = Receiver(metadata, resolver, rpc, tasks, clock, self.consumers)
         self.offsets = CommittedOffsets(metadata, resolver, rpc, tasks)
+        self.classic_groups = ClassicGroupService(metadata, rpc, tasks, replicas)
         self.groups = ConsumerGroups(metadata, resolver, rpc, tasks)
         self.transactions = BrokerTransactions(metadata, resolver, rpc, tasks)
 

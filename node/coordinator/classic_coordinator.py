@@ -159,7 +159,9 @@ class ClassicCoordinator(Actor):
             (each, member.profile.instance_id, dict(member.profile.protocols)[group.protocol])
             for each, member in group.members.items()
         ]
-        return Joined(group.generation, group.protocol, member_id, members, replaced if group.state == STABLE else "")
+        return Joined(
+            group.generation, group.protocol, member_id, members, replaced if group.state == STABLE else ""
+        )
 
     def _poll_sync(self, name: str, caller: Caller) -> Synced | None:
         group = self._groups.check_generation(name, caller.member_id, caller.generation, caller.instance_id)

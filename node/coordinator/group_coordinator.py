@@ -12,7 +12,8 @@ from typing import Any
 
 import cbor2
 
-from cluster.consumer_groups.classic import ClassicGroups
+from cluster.catalogue.topics import Topic
+from cluster.consumer_groups.classic import ClassicGroup, ClassicGroups
 from cluster.consumer_groups.classic_commands import (
     CLASSIC_COMMAND,
     Assign,
@@ -36,6 +37,8 @@ from cluster.consumer_groups.deadlines import Deadlines
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
+from node.coordinator.classic_coordinator import ClassicCoordinator
+from node.coordinator.group_reports import describe_for_sdk, topics_of
 from node.coordinator.offsets import (
     ANY_SEEK,
     CommitOffsets,
@@ -204,14 +207,21 @@ class Coordinator(Actor):
         wall_ms: Callable[[], int],
         partition_count: Callable[[int], int | None],
         send_marker: SendMarker,
+        find_topic: Callable[[str | int], Topic | None] = lambda key: None,
     ) -> None:
-        """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one."""
+        """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
+
+        `find_topic` takes a name or an id.
+        """
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._wake_members)
         self.replica = CommandReplica(host, name, self.state, refusal, self._on_role_change)
         transactions = self.state.transactions
         self.transactions = TransactionCoordinator(host, self.replica, transactions.table, send_marker, wall_ms)
         transactions.on_change = self.transactions.on_change
+        self.classic = ClassicCoordinator(host, self.replica, self.state.classic, wall_ms)
+        self.state.on_classic_change = self.classic.on_change
+        self._find_topic = find_topic
         self._refusal = refusal
         self._on_leadership = on_leadership
         self.wall_ms = wall_ms
@@ -242,6 +252,7 @@ class Coordinator(Actor):
         replica.settled.set()
         self._on_role_change()
         self.transactions.stop()
+        self.classic.stop()
         self.stop()
 
     # Requests
@@ -311,7 +322,7 @@ class Coordinator(Actor):
 
     def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one consumer group, or summarize all if `name` is empty. Topics and members appear by id."""
-        groups = self.state.groups
+        groups, offsets = self.state.groups, self.state.positions
         if not name:
             names = groups.names()
             found = [(each, groups.group(each)) for each in names]
@@ -319,9 +330,25 @@ class Coordinator(Actor):
                 {"name": each, "members": len(group.members), "topics": sorted(group.partitions)}
                 for each, group in found
                 if group is not None
+            ] + [
+                {
+                    "name": each,
+                    "members": len(kafka.members),
+                    "topics": [topic.topic_id for topic in topics_of(each, kafka, offsets, self._find_topic)],
+                }
+                for each in sorted({*self.state.classic.names(), *offsets.names()}.difference(names))
+                if (kafka := self._kafka_group(each)) is not None
             ]
-        one = groups.group(name)
-        return [self._describe_group(name, one)] if one is not None else []
+        if (one := groups.group(name)) is not None:
+            return [self._describe_group(name, one)]
+        kafka = self._kafka_group(name)
+        return [describe_for_sdk(name, kafka, offsets, self._find_topic)] if kafka is not None else []
+
+    def _kafka_group(self, name: str) -> ClassicGroup | None:
+        """Return a classic group with members, or an empty one for offsets that Kafka clients committed."""
+        if self.state.classic.has_members(name):
+            return self.state.classic.group(name)
+        return ClassicGroup() if self.state.positions.is_kafka_group(name) else None
 
     def _describe_group(self, name: str, group: Members) -> dict[str, Any]:
         members = [
@@ -459,6 +486,7 @@ class Coordinator(Actor):
         if replica.group is not None:
             self._on_leadership(replica.group, replica.ready)
         self.transactions.on_role_change()
+        self.classic.on_role_change(lambda: self._refusal(replica.name, replica.group))
         self._sessions.clear()
         self._poll_deadlines.clear()
         if replica.ready:

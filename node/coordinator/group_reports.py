@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from cluster.catalogue.topics import Topic
 from cluster.consumer_groups.classic import EMPTY, STABLE, ClassicGroup, ClassicGroups
 from cluster.consumer_groups.membership import GroupMembership
 from node.coordinator.offsets import OffsetStore
@@ -28,7 +30,7 @@ class MemberReport:
 class GroupReport:
     name: str
     is_classic: bool
-    """False if the broker assigns the partitions. A name that has only offsets counts as an empty classic group."""
+    """False if the broker assigns the partitions. A name with only offsets counts as an empty classic group."""
     state: str
     protocol_type: str
     protocol: str
@@ -57,7 +59,9 @@ def report_groups(
             members = _report_members(group) if name else []
             protocol = group.protocol if group.state == STABLE else ""
             reports.append(
-                GroupReport(each, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members)
+                GroupReport(
+                    each, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members
+                )
             )
     return reports
 
@@ -74,3 +78,43 @@ def _report_members(group: ClassicGroup) -> list[MemberReport]:
         )
         for member_id, member in group.members.items()
     ]
+
+
+def describe_for_sdk(
+    name: str, group: ClassicGroup, offsets: OffsetStore, find_topic: Callable[[str | int], Topic | None]
+) -> dict[str, Any]:
+    """Describe a group that the broker does not assign, in the form that `Coordinator.describe` returns."""
+    members = [
+        {
+            "member": member_id,
+            "client": member.profile.client_id,
+            "session_ms": member.profile.session_ms,
+            "joined_ms": member.joined_ms,
+            "generation": group.generation,
+        }
+        for member_id, member in sorted(group.members.items())
+    ]
+    owners = {
+        (topic, number): member_id
+        for member_id, member in group.members.items()
+        for topic, numbers in member.assignment.partitions.items()
+        for number in numbers
+    }
+    topics = []
+    for topic in topics_of(name, group, offsets, find_topic):
+        stored = dict(offsets.positions(name, topic.topic_id))
+        partitions = [
+            {"partition": number, "member": owner, "meant_for": owner, "position": stored.get(number, -1)}
+            for number in range(len(topic.groups))
+            for owner in [owners.get((topic.name, number), "")]
+        ]
+        topics.append([topic.topic_id, partitions])
+    return {"name": name, "members": members, "topics": topics}
+
+
+def topics_of(
+    name: str, group: ClassicGroup, offsets: OffsetStore, find_topic: Callable[[str | int], Topic | None]
+) -> list[Topic]:
+    """Return the existing topics to which a group subscribes or in which it has offsets."""
+    keys: list[str | int] = [*group.topics, *offsets.topic_ids(name)]
+    return list({topic.topic_id: topic for topic in map(find_topic, keys) if topic is not None}.values())

@@ -358,6 +358,10 @@ class OffsetStore:
         kafka = self._kafka.get(subscription)
         return kafka.annotations.get((topic_id, partition), NO_ANNOTATION) if kafka else NO_ANNOTATION
 
+    def is_kafka_group(self, subscription: str) -> bool:
+        """Return whether a Kafka client has committed offsets under this name."""
+        return subscription in self._kafka
+
     def has(self, subscription: str) -> bool:
         return subscription in self._topics
 

@@ -102,7 +102,11 @@ class CoordinatorRegistry:
             self._clock.wall_ms,
             self._partition_count,
             lambda *marker: self.send_marker(*marker),
+            self._find_topic,
         )
+
+    def _find_topic(self, key: str | int) -> Topic | None:
+        return self._catalogue.topic(key) if isinstance(key, str) else self._catalogue.topic_by_id(key)
 
     def _partition_count(self, topic_id: int) -> int | None:
         if self._catalogue.topic_is_deleted(topic_id):

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from node.rpc import browse, groups, partition, queues, receive, transactions
+from node.rpc import browse, classic_groups, groups, partition, queues, receive, transactions
 from node.rpc.base import Rpc
 
 _TYPES: tuple[type[Rpc[Any]], ...] = (
@@ -18,6 +18,13 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     groups.LeaveGroupRpc,
     groups.MemberCommitRpc,
     groups.DescribeGroupsRpc,
+    classic_groups.IssueMemberIdRpc,
+    classic_groups.JoinClassicRpc,
+    classic_groups.SyncClassicRpc,
+    classic_groups.ClassicHeartbeatRpc,
+    classic_groups.LeaveClassicRpc,
+    classic_groups.DeleteGroupRpc,
+    classic_groups.ReportGroupsRpc,
     partition.CommandRpc,
     browse.PeekRpc,
     browse.PendingRpc,

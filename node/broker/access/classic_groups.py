@@ -38,7 +38,9 @@ class SessionClassicGroups:
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
         qualify = self._guard.names.qualify
         qualified = {
-            member_id: Assignment(each.opaque, {qualify(name): numbers for name, numbers in each.partitions.items()})
+            member_id: Assignment(
+                each.opaque, {qualify(name): numbers for name, numbers in each.partitions.items()}
+            )
             for member_id, each in assignments.items()
         }
         return self._broker.classic_groups.sync(self._key(group), caller, qualified)

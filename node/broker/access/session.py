@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cluster.auth.principal import Principal
+from node.broker.access.classic_groups import SessionClassicGroups
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
 from node.broker.access.exchanges import SessionExchanges
@@ -41,6 +42,7 @@ class BrokerSession:
         self.consumers = SessionConsumerService(broker, guard)
         self.receiver = SessionReceiver(broker, guard)
         self.offsets = SessionOffsets(broker, guard)
+        self.classic_groups = SessionClassicGroups(broker, guard)
         self.groups = SessionGroups(broker, guard)
         self.transactions = SessionTransactions(broker, guard)
         self._control = broker.access

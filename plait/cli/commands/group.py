@@ -16,7 +16,7 @@ PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position"
 
 @app.command(name="list")
 def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """List the consumer groups that have members."""
+    """List the consumer groups that have members, and the Kafka groups that have offsets."""
 
     async def work(client: Client) -> None:
         found = await client.groups()

@@ -1,0 +1,82 @@
+"""DescribeGroups, ListGroups and DeleteGroups."""
+
+from __future__ import annotations
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.classic_groups import DELETE_GROUPS, DESCRIBE_GROUPS, LIST_GROUPS
+from gateways.kafka.session import Handlers, Request, Response
+from node.broker.classic_groups import GroupReport
+from plait.wire.errors import PlaitError
+
+GROUP_OPERATIONS = 1 << 3 | 1 << 6 | 1 << 8
+"""The ACL operations read, delete and describe, all of which need the same permission here."""
+
+
+async def describe_groups(request: Request) -> Response:
+    groups = []
+    for name in dict.fromkeys(request.body.groups):
+        try:
+            found = _describe(request, name, await request.broker.classic_groups.describe(name).wait())
+        except (KafkaError, PlaitError) as error:
+            found = {"error_code": request.code(error), "error_message": request.message(error)}
+        groups.append({"group_id": name, "group_state": "Dead", **found})
+    return {"groups": groups}
+
+
+def _describe(request: Request, name: str, report: GroupReport | None) -> Response:
+    if report is None or not report.is_classic:
+        if request.version < 6:
+            return {}
+        problem = "does not exist" if report is None else "is not a classic group; use ConsumerGroupDescribe"
+        raise KafkaError(Code.GROUP_ID_NOT_FOUND, f"group {name} {problem}")
+    return {
+        "group_state": report.state,
+        "protocol_type": report.protocol_type,
+        "protocol_data": report.protocol,
+        "members": [
+            {
+                "member_id": each.member_id,
+                "group_instance_id": each.instance_id,
+                "client_id": each.client_id,
+                "client_host": f"/{each.client_host}",
+                "member_metadata": each.metadata,
+                "member_assignment": each.assignment,
+            }
+            for each in report.members
+        ],
+        **({"authorized_operations": GROUP_OPERATIONS} if request.body.include_authorized_operations else {}),
+    }
+
+
+async def list_groups(request: Request) -> Response:
+    """List only the groups that this node coordinates, because clients ask every node and join the lists."""
+    states = {each.strip().lower() for each in request.body.states_filter}
+    types = {each.lower() for each in request.body.types_filter}
+    try:
+        reports = await request.broker.classic_groups.coordinated_here().wait()
+    except PlaitError as error:
+        if error.retriable or error.unknown:  # there is no coordinator to look up again
+            return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS}
+        raise
+    groups = []
+    for each in reports:
+        kind = "classic" if each.is_classic else "consumer"
+        if (not states or each.state.lower() in states) and (not types or kind in types):
+            row = {"protocol_type": each.protocol_type, "group_state": each.state, "group_type": kind}
+            groups.append({"group_id": each.name, **row})
+    return {"groups": groups}
+
+
+async def delete_groups(request: Request) -> Response:
+    results = []
+    for name in dict.fromkeys(request.body.groups_names):
+        code = Code.NONE
+        try:
+            await request.broker.classic_groups.delete(name).wait()
+        except PlaitError as error:
+            code = request.code(error)
+        results.append({"group_id": name, "error_code": code})
+    return {"results": results}
+
+
+HANDLERS: Handlers = {DESCRIBE_GROUPS: describe_groups, LIST_GROUPS: list_groups, DELETE_GROUPS: delete_groups}
