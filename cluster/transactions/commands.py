@@ -1,12 +1,14 @@
 """Transaction commands and their encoding in a coordinator partition's log.
 
 A command is the byte TRANSACTION_COMMAND followed by the CBOR array [kind, *fields]. New versions may only append
-fields or kinds. A replica must stop at an unknown kind (CommandUnknown).
+fields or kinds. A replica must stop at an unknown kind (CommandUnknown). An `epoch` field holds a serial
+(serials.py), except in the commands that come straight from a Kafka producer's requests: kinds 175 to 177 and 179.
 """
 
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass
+from typing import Any
 
 import cbor2
 
@@ -91,9 +93,79 @@ class SettleOffsets:
     log_time_ms: int
 
 
-TableCommand = BeginTransaction | JoinTransaction | EndTransaction | FinishTransaction
+@dataclass(frozen=True, slots=True)
+class InitProducer:
+    """Give a Kafka producer an epoch and fence the previous producer, without beginning a transaction."""
+
+    name: str
+    producer_id: int
+    """An unused producer id, as in BeginTransaction."""
+    timeout_ms: int
+    held_id: int
+    held_epoch: int
+    """The id and epoch of a producer that is recovering from an error (KIP-360), or -1 for a new producer."""
+    user: str
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ExtendTransaction:
+    """Add Raft groups to a Kafka producer's transaction, beginning its next one if none is ongoing."""
+
+    name: str
+    producer_id: int
+    epoch: int
+    groups: tuple[int, ...]
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class CompleteTransaction:
+    """Commit or abort a Kafka producer's latest transaction."""
+
+    name: str
+    producer_id: int
+    epoch: int
+    committed: bool
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class OpenOffsets:
+    """Open a Kafka producer's transaction on a group coordinator, so that it can stage offsets there."""
+
+    producer_id: int
+    epoch: int
+    until_ms: int
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class StageGroupOffsets:
+    """Stage a Kafka group's offsets in the open transaction of a producer's epoch."""
+
+    producer_id: int
+    epoch: int
+    member: str
+    commits: tuple[bytes, ...]
+    """One encoded offset commit for each topic."""
+    generation: int
+    instance: str
+    """The id of a static member, or empty."""
+    log_time_ms: int
+
+
+TableCommand = (
+    BeginTransaction
+    | JoinTransaction
+    | EndTransaction
+    | FinishTransaction
+    | InitProducer
+    | ExtendTransaction
+    | CompleteTransaction
+)
 """Commands for the coordinator that owns the transactional id."""
-TransactionCommand = TableCommand | StageOffsets | SettleOffsets
+TransactionCommand = TableCommand | StageOffsets | SettleOffsets | OpenOffsets | StageGroupOffsets
 
 _KINDS: dict[int, tuple[type[TransactionCommand], tuple[type, ...]]] = {
     1: (BeginTransaction, (str, int, int, int)),
@@ -102,6 +174,11 @@ _KINDS: dict[int, tuple[type[TransactionCommand], tuple[type, ...]]] = {
     4: (FinishTransaction, (str, int, int, int)),
     5: (StageOffsets, (int, int, int, bytes, str, int, int)),
     6: (SettleOffsets, (int, int, bool, int, int)),
+    175: (InitProducer, (str, int, int, int, int, str, int)),
+    176: (ExtendTransaction, (str, int, int, list, int)),
+    177: (CompleteTransaction, (str, int, int, bool, int)),
+    178: (OpenOffsets, (int, int, int, int)),
+    179: (StageGroupOffsets, (int, int, str, list, int, str, int)),
 }
 _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
@@ -124,6 +201,5 @@ def decode_transaction_command(payload: bytes) -> TransactionCommand:
         types = (*types, str)
     if payload[0] != TRANSACTION_COMMAND or tuple(map(type, values)) != types:
         raise CommandUnknown(f"{kind.__name__} with fields {values!r:.100}")
-    if kind is JoinTransaction:
-        values[3] = tuple(values[3])
-    return kind(*values)
+    fields: list[Any] = [tuple(value) if isinstance(value, list) else value for value in values]
+    return kind(*fields)

@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice
 
+from cluster.transactions.serials import epoch_of
 from plait.wire.errors import TransactionAborted
 from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
@@ -45,11 +46,15 @@ class Fences:
             else:
                 self._ended.move_to_end(producer_id)
 
+    def last_ended(self, producer_id: int) -> int:
+        """Return the serial of the producer's last ended transaction, or -1 if none is remembered."""
+        return self._ended.get(producer_id, (-1, 0))[0]
+
     def check_open(
         self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int
     ) -> TransactionAborted | None:
         """Return an error if the transaction has already ended or `until_ms` has passed, otherwise None."""
-        label = f"the transaction of producer {producer_id}, epoch {epoch}"
+        label = f"the transaction of producer {producer_id}, epoch {epoch_of(epoch)}"
         if epoch <= self._ended.get(producer_id, (-1, 0))[0]:
             return TransactionAborted(f"{label} has ended; nothing was done: begin a new one", epoch=epoch)
         if log_time_ms > until_ms:

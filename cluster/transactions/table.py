@@ -3,9 +3,12 @@
     ongoing ──commit─────────────────────> committing ──participants done──> committed
         └─────abort, timeout, next begin─> aborting ────participants done──> aborted
 
-Modelled on Kafka's transaction coordinator (KIP-98), with one epoch per transaction (KIP-890), so that delayed
-requests of earlier transactions are rejected everywhere. A partition must be added as a participant before it is
-used. Decisions are final, and each new leader resumes delivering them to the participants.
+Modelled on Kafka's transaction coordinator (KIP-98). Each transaction has its own serial (serials.py), so that
+delayed requests of earlier transactions are rejected everywhere. A partition must be added as a participant before
+it is used. Decisions are final, and each new leader resumes delivering them to the participants.
+
+A Kafka producer starts idle, and begins each transaction by adding a participant. An abort that it did not ask for
+raises the epoch. Otherwise it could continue in a new transaction and commit only the rest of its work.
 """
 
 from __future__ import annotations
@@ -21,13 +24,24 @@ import cbor2
 
 from cluster.transactions.commands import (
     BeginTransaction,
+    CompleteTransaction,
     EndTransaction,
+    ExtendTransaction,
     FinishTransaction,
+    InitProducer,
     JoinTransaction,
     TableCommand,
 )
 from cluster.transactions.fences import LATE_MS
-from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, ProducerFenced, TransactionAborted
+from cluster.transactions.serials import serial_of
+from plait.wire.errors import (
+    BadRequest,
+    LimitReached,
+    NotFound,
+    OutcomeUnknown,
+    ProducerFenced,
+    TransactionAborted,
+)
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, unpack_rows
 
@@ -54,8 +68,8 @@ EPOCH_MAX = 32_766
 SNAPSHOT_FORMAT = 1
 """Format version, stored as the first element of a snapshot."""
 
-ONGOING, COMMITTING, ABORTING, COMMITTED, ABORTED = range(5)
-STATES = ("ongoing", "committing", "aborting", "committed", "aborted")
+ONGOING, COMMITTING, ABORTING, COMMITTED, ABORTED, IDLE = range(6)
+STATES = ("ongoing", "committing", "aborting", "committed", "aborted", "idle")
 """Display names of the transaction states."""
 
 
@@ -105,6 +119,14 @@ class Transaction:
     """Outcomes of earlier transactions, oldest first."""
     user: str = ""
     """The user who began it, or "" without a login."""
+    number: int = 0
+    """Counts a Kafka producer's transactions, across epochs. 0 for a native transaction."""
+    previous: ProducerEpoch | None = None
+    """The id and epoch that a Kafka producer may exchange for the current ones, until those are first used."""
+
+    @property
+    def serial(self) -> int:
+        return serial_of(self.epoch, self.number)
 
     @property
     def until_ms(self) -> int:
@@ -118,8 +140,8 @@ class Transaction:
 
     @property
     def has_ended(self) -> bool:
-        """Whether all participants have applied the outcome."""
-        return self.state in (COMMITTED, ABORTED)
+        """Whether all participants have applied the outcome, or no transaction has begun."""
+        return self.state in (COMMITTED, ABORTED, IDLE)
 
     @property
     def decision(self) -> Decision:
@@ -168,6 +190,12 @@ class TransactionTable:
                 return self._end(command)
             case FinishTransaction():
                 self._finish(command)
+            case InitProducer():
+                return self._init(command)
+            case ExtendTransaction():
+                return self._extend(command)
+            case CompleteTransaction():
+                return self._complete(command)
         return None
 
     def _begin(self, command: BeginTransaction) -> ProducerEpoch | None:
@@ -178,19 +206,18 @@ class TransactionTable:
             self._expire_idle()
             created = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
         elif previous.state == ONGOING:
-            self._decide(previous, ABORTING, FENCED)
+            self._fence(previous, FENCED, None)
             if not previous.has_ended:
                 return None
             return self._begin(command)
         elif previous.is_decided:
             return None
         else:
-            outcome = Outcome(previous.producer_id, previous.epoch, previous.state == COMMITTED, previous.reason)
             producer_id, epoch = previous.producer_id, previous.epoch + 1
-            if epoch > EPOCH_MAX:
+            if epoch > EPOCH_MAX or previous.number:  # a bare epoch would be below a Kafka producer's serials
                 producer_id, epoch = command.producer_id, 0
             created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
-            created.outcomes = [*previous.outcomes, outcome][-OUTCOMES_KEPT:]
+            created.outcomes = _outcomes_after(previous)
         created.user = command.user
         self._by_name[name] = created
         self._by_name.move_to_end(name)
@@ -205,16 +232,13 @@ class TransactionTable:
             raise kind(
                 f"transaction {command.name} is over ({reason}); nothing was done: begin a new one", why=reason
             )
-        groups = transaction.groups.union(command.groups)
-        if len(groups) > TRANSACTION_GROUPS_MAX:
-            raise BadRequest(
-                f"a transaction has at most {TRANSACTION_GROUPS_MAX:,} partitions; nothing was done: commit sooner"
-            )
-        transaction.groups = groups
+        transaction.groups = _with_groups(transaction, command.groups)
         transaction.last_ms = self.log_time_ms
 
     def _end(self, command: EndTransaction) -> Decision:
         transaction = self._by_name.get(command.name)
+        if transaction is not None and transaction.number and transaction.producer_id == command.producer_id:
+            return self._abort_kafka(transaction, command)
         if transaction is not None and _same_epoch(transaction, command):
             if transaction.state == ONGOING:
                 self._decide(transaction, COMMITTING if command.committed else ABORTING, command.reason)
@@ -233,6 +257,95 @@ class TransactionTable:
         if transaction is not None and _same_epoch(transaction, command) and transaction.is_decided:
             transaction.state = COMMITTED if transaction.state == COMMITTING else ABORTED
             transaction.groups = set()
+
+    # Kafka producers
+
+    def _init(self, command: InitProducer) -> ProducerEpoch | None:
+        """Return a new epoch, aborting any ongoing transaction. Return None until that transaction has ended."""
+        now_ms, name = self.log_time_ms, command.name
+        held = ProducerEpoch(command.held_id, command.held_epoch) if command.held_id >= 0 else None
+        known = self._by_name.get(name)
+        given, number = ProducerEpoch(command.producer_id, 0), 1
+        if known is None:
+            self._expire_idle()
+        else:
+            if held not in (None, known.previous, (known.producer_id, known.epoch)):
+                raise _fenced_error(name, known, command.held_epoch)
+            is_raised = held is not None and held == known.previous  # by an abort, or by a first attempt
+            if known.state == ONGOING:
+                self._fence(known, FENCED, held)
+            if not known.has_ended:
+                return None
+            epoch = known.epoch if is_raised else known.epoch + 1
+            if known.number and epoch <= EPOCH_MAX:
+                given, number = ProducerEpoch(known.producer_id, epoch), known.number + 1
+        self._by_name[name] = created = Transaction(*given, command.timeout_ms, now_ms, now_ms, IDLE)
+        created.user, created.number, created.previous = command.user, number, held
+        if known is not None:
+            created.outcomes = known.outcomes if known.number else _outcomes_after(known)
+        self._ended.pop(name, None)  # `_reindex` adds it again as the least idle
+        return given
+
+    def _extend(self, command: ExtendTransaction) -> ProducerEpoch | None:
+        """Return the producer id and the transaction's serial, or None until the previous one has ended."""
+        transaction = self._of_producer(command)
+        if transaction.is_decided:
+            return None
+        transaction.groups = _with_groups(transaction, command.groups)
+        transaction.last_ms = self.log_time_ms
+        if transaction.has_ended:
+            transaction.state, transaction.reason, transaction.previous = ONGOING, "", None
+            transaction.began_ms = self.log_time_ms
+            transaction.number += 1
+        return ProducerEpoch(transaction.producer_id, transaction.serial)
+
+    def _complete(self, command: CompleteTransaction) -> Decision:
+        known = self._by_name.get(command.name)
+        if known is not None and not command.committed and known.previous == (command.producer_id, command.epoch):
+            return known.decision  # the broker has aborted it; the producer may now ask for the raised epoch
+        transaction = self._of_producer(command)
+        if transaction.state == ONGOING:
+            self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
+        if transaction.decision.committed != command.committed:
+            raise TransactionAborted(
+                f"cannot {'commit' if command.committed else 'abort'} transaction {command.name}, which is "
+                f"{STATES[transaction.state]}; nothing was changed: begin a new one"
+            )
+        return transaction.decision
+
+    def _abort_kafka(self, transaction: Transaction, command: EndTransaction) -> Decision:
+        """Abort on a timeout, which names the serial, or for an operator, who knows only the epoch."""
+        if command.committed:
+            raise BadRequest(f"{command.name} belongs to a Kafka producer, and only that producer can commit it")
+        if transaction.state == ONGOING:
+            if command.epoch not in (transaction.serial, transaction.epoch):
+                raise OutcomeUnknown(
+                    f"{command.name} has begun a newer transaction; nothing was changed", forgotten=True
+                )
+            self._fence(transaction, command.reason, ProducerEpoch(transaction.producer_id, transaction.epoch))
+        return transaction.decision
+
+    def _of_producer(self, command: ExtendTransaction | CompleteTransaction) -> Transaction:
+        """Return the row of a Kafka producer that has the current epoch. Raises NotFound or ProducerFenced."""
+        transaction = self._by_name.get(command.name)
+        if transaction is None:
+            raise NotFound(
+                f"the transactional id {command.name} is unknown or has expired; initialize the producer again",
+                producer_id=command.producer_id,
+            )
+        is_current = (transaction.producer_id, transaction.epoch) == (command.producer_id, command.epoch)
+        if not (is_current and transaction.number and command.epoch <= EPOCH_MAX):
+            raise _fenced_error(command.name, transaction, command.epoch)
+        return transaction
+
+    # Helpers
+
+    def _fence(self, transaction: Transaction, reason: str, previous: ProducerEpoch | None) -> None:
+        """Abort an ongoing transaction that its producer has not ended."""
+        self._decide(transaction, ABORTING, reason)
+        if transaction.number:
+            transaction.epoch += 1
+            transaction.previous = previous
 
     def _decide(self, transaction: Transaction, state: int, reason: str) -> None:
         transaction.state, transaction.last_ms = state, self.log_time_ms
@@ -314,7 +427,8 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         transaction.reason,
         sorted(transaction.groups),
         [list(outcome) for outcome in transaction.outcomes],
-        *([transaction.user] if transaction.user else []),  # only from feature level 6
+        *([transaction.user] if transaction.user or transaction.number else []),  # only from feature level 6
+        *([transaction.number, *(transaction.previous or ())] if transaction.number else []),
     ]
 
 
@@ -322,6 +436,8 @@ def _from_row(*fields: Any) -> Transaction:
     *plain, groups, outcomes = fields[:9]
     transaction = Transaction(*plain[:5])
     transaction.user = fields[9] if fields[9:] else ""
+    transaction.number = fields[10] if fields[10:] else 0
+    transaction.previous = ProducerEpoch(*fields[11:13]) if fields[11:] else None
     transaction.state, transaction.reason = plain[5:]
     transaction.groups = set(groups)
     transaction.outcomes = [Outcome(*outcome) for outcome in outcomes]
@@ -329,4 +445,27 @@ def _from_row(*fields: Any) -> Transaction:
 
 
 def _same_epoch(transaction: Transaction, command: JoinTransaction | EndTransaction | FinishTransaction) -> bool:
-    return (transaction.producer_id, transaction.epoch) == (command.producer_id, command.epoch)
+    return (transaction.producer_id, transaction.serial) == (command.producer_id, command.epoch)
+
+
+def _outcomes_after(ended: Transaction) -> list[Outcome]:
+    outcome = Outcome(ended.producer_id, ended.serial, ended.state == COMMITTED, ended.reason)
+    return [*ended.outcomes, outcome][-OUTCOMES_KEPT:]
+
+
+def _with_groups(transaction: Transaction, added: tuple[int, ...]) -> set[int]:
+    groups = transaction.groups.union(added)
+    if len(groups) > TRANSACTION_GROUPS_MAX:
+        raise BadRequest(
+            f"a transaction has at most {TRANSACTION_GROUPS_MAX:,} partitions; nothing was done: commit sooner"
+        )
+    return groups
+
+
+def _fenced_error(name: str, transaction: Transaction, epoch: int) -> ProducerFenced:
+    reason = transaction.reason or FENCED
+    return ProducerFenced(
+        f"epoch {epoch} of {name} is fenced by epoch {transaction.epoch} ({reason}); nothing was done: create a "
+        "new producer",
+        why=reason,
+    )

@@ -78,7 +78,7 @@ class CoordinatorState:
         self.classic = ClassicGroups()
         self.on_classic_change: Callable[[str], None] = lambda name: None
         """Called with the name of a classic group that may have changed."""
-        self.transactions = CoordinatedTransactions(self.positions, lambda: self.groups)
+        self.transactions = CoordinatedTransactions(self.positions, lambda: self.groups, self.classic)
         self._wake_members = wake_members
         self.on_seek: Callable[[tuple[str, int]], None] = lambda place: None
         """Called with (subscription, topic id) after a seek."""

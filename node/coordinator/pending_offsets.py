@@ -3,6 +3,9 @@
 Offsets are staged on the subscription's coordinator, which may differ from the transaction's, and take effect when
 the transaction commits. Until it ends, reads of the subscription's offsets are rejected, because a reader that
 resumed from the old offsets could process records twice (KIP-447).
+
+A Kafka producer's offsets name only its epoch. Like its batches in a partition, they join the transaction that the
+transaction coordinator has opened here.
 """
 
 from __future__ import annotations
@@ -13,17 +16,27 @@ from typing import Any
 
 import cbor2
 
+from cluster.consumer_groups.classic import ClassicGroups
 from cluster.consumer_groups.commands import CommitAsMember
 from cluster.consumer_groups.membership import GroupMembership
-from cluster.transactions.commands import SettleOffsets, StageOffsets, decode_transaction_command
+from cluster.transactions.commands import (
+    OpenOffsets,
+    SettleOffsets,
+    StageGroupOffsets,
+    StageOffsets,
+    decode_transaction_command,
+)
 from cluster.transactions.fences import Fences
+from cluster.transactions.serials import epoch_of, fences_epoch
 from cluster.transactions.table import Decision, ProducerEpoch, TransactionTable
 from node.coordinator.offsets import ANY_SEEK, CommitOffsets, OffsetStore, decode_command
-from plait.wire.errors import LimitReached, Overloaded, TransactionAborted
+from plait.wire.errors import LimitReached, Overloaded, ProducerFenced, TransactionAborted
 from replication.machine.interface import RestoreCallback, Steps, gather_steps
 
 STAGED_MAX = 100_000
 """Maximum offsets that open transactions may have pending in one coordinator partition."""
+METADATA_PER_OFFSET = 100
+"""Each this many characters of staged metadata count as one more offset toward STAGED_MAX."""
 STAGED_RETRY_MS = 50
 """Retry delay suggested to a reader while an open transaction may still change its committed offsets."""
 
@@ -33,6 +46,7 @@ class _Staged:
     """The offset commits staged by one transaction."""
 
     epoch: int
+    """The serial."""
     commits: dict[bytes, CommitOffsets]
     """Commits keyed by their encoded form, which deduplicates retries."""
 
@@ -60,18 +74,62 @@ class StagedOffsets:
                 f"producer {producer_id} has staged offsets in another transaction (epoch {staged.epoch}, "
                 f"not {epoch}); nothing was committed: begin a new transaction"
             )
-        self.positions.check_capacity(commit)
-        if self._count + len(commit.positions) > STAGED_MAX:
+        self._check_capacity(commit)
+        if staged is None:
+            staged = self._open[producer_id] = _Staged(epoch, {})
+        if command.commit not in staged.commits:
+            staged.commits[command.commit] = commit
+            self._count += _size(commit)
+
+    def open(self, command: OpenOffsets) -> None:
+        """Open a Kafka producer's transaction, idempotently. Raises TransactionAborted or Overloaded."""
+        self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
+        staged = self._open.get(command.producer_id)
+        if staged is not None and staged.epoch == command.epoch:
+            return
+        error = self._fences.check_open(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
+        if error is not None:
+            raise error
+        if staged is not None or len(self._open) >= STAGED_MAX:
+            raise Overloaded(
+                f"the coordinator has {len(self._open):,} open transactions and cannot open one for producer "
+                f"{command.producer_id} yet; nothing was done; try again",
+                reason="transaction",
+                retry_after_ms=STAGED_RETRY_MS,
+            )
+        self._open[command.producer_id] = _Staged(command.epoch, {})
+
+    def check_open(self, producer_id: int, epoch: int) -> None:
+        """Raise ProducerFenced or TransactionAborted unless a Kafka producer's epoch has an open transaction."""
+        staged = self._open.get(producer_id)
+        if staged is not None and epoch_of(staged.epoch) == epoch:
+            return
+        if fences_epoch(self._fences.last_ended(producer_id) if staged is None else staged.epoch, epoch):
+            raise ProducerFenced(
+                f"epoch {epoch} of producer {producer_id} is fenced; nothing was committed: create a new producer"
+            )
+        raise TransactionAborted(
+            f"producer {producer_id}, epoch {epoch} has no open transaction that includes the group; nothing was "
+            "committed: add the group to a transaction first"
+        )
+
+    def add(self, producer_id: int, commits: dict[bytes, CommitOffsets]) -> None:
+        """Stage offsets in a transaction that has passed `check_open`, all or none. Raises LimitReached."""
+        self._check_capacity(*commits.values())
+        staged = self._open[producer_id].commits
+        for encoded, commit in commits.items():
+            if staged.pop(encoded, None) is None:  # a repeated commit moves to the end, because the last one wins
+                self._count += _size(commit)
+            staged[encoded] = commit
+
+    def _check_capacity(self, *commits: CommitOffsets) -> None:
+        self.positions.check_capacity(*commits)
+        if self._count + sum(map(_size, commits)) > STAGED_MAX:
             raise LimitReached(
                 f"too many offsets ({self._count:,}) are staged by open transactions; nothing was "
                 "committed: try again",
                 limit=STAGED_MAX,
             )
-        if staged is None:
-            staged = self._open[producer_id] = _Staged(epoch, {})
-        if command.commit not in staged.commits:
-            staged.commits[command.commit] = commit
-            self._count += len(commit.positions)
 
     def settle(self, command: SettleOffsets) -> None:
         """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
@@ -80,7 +138,7 @@ class StagedOffsets:
         if staged is not None and staged.epoch <= command.epoch:
             del self._open[command.producer_id]
             for commit in staged.commits.values():
-                self._count -= len(commit.positions)
+                self._count -= _size(commit)
                 if command.committed and staged.epoch == command.epoch and self._is_current(commit):
                     self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
@@ -88,6 +146,16 @@ class StagedOffsets:
     def _is_current(self, commit: CommitOffsets) -> bool:
         """Return whether no later seek has invalidated the commit."""
         return commit.seek_epoch in (ANY_SEEK, self.positions.seek_epoch(commit.subscription, commit.topic_id))
+
+    def unstable(self, subscription: str) -> set[tuple[int, int]]:
+        """Return each (topic id, partition) for which an open transaction has staged the subscription's offset."""
+        return {
+            (commit.topic_id, partition)
+            for staged in self._open.values()
+            for commit in staged.commits.values()
+            if commit.subscription == subscription
+            for partition, _ in commit.positions
+        }
 
     def check_decided(self, subscription: str, topic_id: int) -> None:
         """Raise Overloaded if an open transaction has staged offsets for this subscription and topic."""
@@ -115,7 +183,7 @@ class StagedOffsets:
         found.log_time_ms, rows, fences = snapshot
         for producer_id, epoch, commits in rows:
             found._open[producer_id] = staged = _Staged(epoch, {each: _decode_commit(each) for each in commits})
-            found._count += sum(len(each.positions) for each in staged.commits.values())
+            found._count += sum(map(_size, staged.commits.values()))
             yield
         found._fences = yield from Fences.restored(fences)
         return found
@@ -124,12 +192,15 @@ class StagedOffsets:
 class CoordinatedTransactions:
     """A coordinator partition's transaction table and staged offsets."""
 
-    def __init__(self, positions: OffsetStore, groups: Callable[[], GroupMembership]) -> None:
+    def __init__(
+        self, positions: OffsetStore, groups: Callable[[], GroupMembership], classic: ClassicGroups
+    ) -> None:
         self.table = TransactionTable()
         self.staged = StagedOffsets(positions)
         self.on_change: Callable[[str], None] = lambda name: None
         """Called with the transactional id whenever a command may have changed that transaction."""
         self._groups = groups
+        self._classic = classic
 
     def __bool__(self) -> bool:
         """Return whether any transaction command has been applied, so that snapshots must include this state."""
@@ -144,6 +215,12 @@ class CoordinatedTransactions:
         if isinstance(decoded, StageOffsets):
             self._stage(decoded)
             return None
+        if isinstance(decoded, OpenOffsets):
+            self.staged.open(decoded)
+            return None
+        if isinstance(decoded, StageGroupOffsets):
+            self._stage_group(decoded)
+            return None
         try:
             return self.table.apply(decoded)
         finally:
@@ -156,7 +233,19 @@ class CoordinatedTransactions:
             self._groups().check_commit(member, commit.topic_id, [number for number, _ in commit.positions])
         else:
             self._groups().check_standalone_commit(commit.subscription, commit.topic_id)
+            self._classic.check_commit(commit.subscription, "", -1, None, False)
         self.staged.stage(command, commit)
+
+    def _stage_group(self, command: StageGroupOffsets) -> None:
+        self.staged.check_open(command.producer_id, command.epoch)
+        commits = {each: _decode_commit(each) for each in command.commits}
+        group, member, generation = commits[command.commits[0]].subscription, command.member, command.generation
+        if self._groups().group(group) is None:
+            self._classic.check_commit(group, member, generation, command.instance or None, True)
+        elif member or generation >= 0:  # producers from before KIP-447 name no member
+            partitions = [(each.topic_id, number) for each in commits.values() for number, _ in each.positions]
+            self._groups().check_epoch(group, member, generation, partitions)
+        self.staged.add(command.producer_id, commits)
 
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state deterministically, yielding to the event loop between chunks."""
@@ -179,6 +268,10 @@ class CoordinatedTransactions:
 
 def _snapshot(table: Steps[bytes], staged: Steps[list[Any]]) -> Steps[bytes]:
     return cbor2.dumps((yield from gather_steps([table, staged])))
+
+
+def _size(commit: CommitOffsets) -> int:
+    return len(commit.positions) + sum(len(text) for _, text in commit.annotations) // METADATA_PER_OFFSET
 
 
 def _decode_commit(commit: bytes) -> CommitOffsets:

@@ -14,14 +14,17 @@ from typing import Any
 from cluster.consumer_groups.deadlines import Deadlines
 from cluster.transactions.commands import (
     BeginTransaction,
+    CompleteTransaction,
     EndTransaction,
+    ExtendTransaction,
     FinishTransaction,
+    InitProducer,
     JoinTransaction,
     encode_transaction_command,
 )
-from cluster.transactions.table import STATES, Decision, ProducerEpoch, Transaction, TransactionTable
+from cluster.transactions.table import IDLE, STATES, Decision, ProducerEpoch, Transaction, TransactionTable
 from node.groups.command_replica import CommandReplica
-from plait.wire.errors import NotFound, Overloaded, PlaitError
+from plait.wire.errors import NotFound, Overloaded
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host, Promise
 
@@ -34,9 +37,9 @@ MARKER_RETRY_MS = 200
 NS_PER_MS = 1_000_000
 
 TransactionKey = tuple[str, int, int]
-"""(transactional id, producer id, epoch)."""
+"""(transactional id, producer id, serial)."""
 SendMarker = Callable[[int, int, int, bool, int], Promise[None]]
-"""Sends a marker to a participant's leader: (group, producer id, epoch, committed, write deadline in ms)."""
+"""Sends a marker to a participant's leader: (group, producer id, serial, committed, write deadline in ms)."""
 
 
 class TransactionCoordinator(Actor):
@@ -61,7 +64,7 @@ class TransactionCoordinator(Actor):
         """The participants that have not confirmed each transaction's marker."""
         self._retries: list[tuple[TransactionKey, int]] = []
         """Markers to resend, as (transaction, group). Group 0 stands for the FinishTransaction command."""
-        self._waiting: dict[TransactionKey, list[Promise[Decision]]] = {}
+        self._waiting: dict[TransactionKey, list[tuple[Promise[Decision], Decision]]] = {}
         """Commit and abort requests that are waiting for the participants."""
         self._wait_deadlines: Deadlines[TransactionKey] = Deadlines()
 
@@ -77,6 +80,10 @@ class TransactionCoordinator(Actor):
 
         Fails with Overloaded while the previous transaction is still finishing.
         """
+        return self.start(BeginTransaction(name, producer_id, timeout_ms, self._wall_ms(), user))
+
+    def start(self, command: BeginTransaction | InitProducer | ExtendTransaction) -> Promise[ProducerEpoch]:
+        """Submit a command that fails with Overloaded while the previous transaction is still finishing."""
         promise: Promise[ProducerEpoch] = Promise()
 
         def begun(done: Promise[ProducerEpoch | None]) -> None:
@@ -85,7 +92,7 @@ class TransactionCoordinator(Actor):
             elif done.value is None:
                 promise.reject(
                     Overloaded(
-                        f"the previous transaction of {name} is still finishing; try again",
+                        f"the previous transaction of {command.name} is still finishing; try again",
                         reason="transaction",
                         retry_after_ms=BEGIN_RETRY_MS,
                     )
@@ -93,7 +100,22 @@ class TransactionCoordinator(Actor):
             else:
                 promise.resolve(done.value)
 
-        self._submit(BeginTransaction(name, producer_id, timeout_ms, self._wall_ms(), user)).then(begun)
+        self._submit(command).then(begun)
+        return promise
+
+    def extend(self, command: ExtendTransaction) -> Promise[tuple[int, int]]:
+        """Add Raft groups to a Kafka producer's transaction. Return its serial, and its deadline as in `join`."""
+        promise: Promise[tuple[int, int]] = Promise()
+
+        def extended(done: Promise[ProducerEpoch]) -> None:
+            transaction = self._table.get(command.name)
+            if done.error is not None:
+                promise.reject(done.error)
+            else:
+                assert transaction is not None, "the transaction must exist after it was extended"
+                promise.resolve((done.result().epoch, transaction.until_ms))
+
+        self.start(command).then(extended)
         return promise
 
     def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
@@ -120,8 +142,11 @@ class TransactionCoordinator(Actor):
         Waits up to FINISH_WAIT_MS for the participants. Fails with OutcomeUnknown if the outcome is no longer
         stored.
         """
+        return self.decide(EndTransaction(name, producer_id, epoch, committed, reason, self._wall_ms()))
+
+    def decide(self, command: EndTransaction | CompleteTransaction) -> Promise[Decision]:
+        """Submit a commit or abort, and wait for the participants as `end` does."""
         promise: Promise[Decision] = Promise()
-        key = (name, producer_id, epoch)
 
         def decided(done: Promise[Decision]) -> None:
             if done.error is not None:
@@ -129,11 +154,14 @@ class TransactionCoordinator(Actor):
             elif done.result().finished or not self._replica.ready:
                 promise.resolve(done.result())
             else:
-                self._waiting.setdefault(key, []).append(promise)
+                transaction = self._table.get(command.name)
+                assert transaction is not None, "an unfinished transaction is its id's latest"
+                key = (command.name, transaction.producer_id, transaction.serial)
+                self._waiting.setdefault(key, []).append((promise, done.result()))
                 self._wait_deadlines.set(key, self.host.clock.monotonic_ns() + FINISH_WAIT_MS * NS_PER_MS)
                 self._schedule_next()
 
-        self._submit(EndTransaction(name, producer_id, epoch, committed, reason, self._wall_ms())).then(decided)
+        self._submit(command).then(decided)
         return promise
 
     def describe(self, name: str) -> list[dict[str, Any]]:
@@ -187,7 +215,7 @@ class TransactionCoordinator(Actor):
         transaction = self._table.get(name)
         if transaction is None:
             return
-        key = (name, transaction.producer_id, transaction.epoch)
+        key = (name, transaction.producer_id, transaction.serial)
         if transaction.is_decided:
             self._timeouts.drop(name)
             if key not in self._unconfirmed:
@@ -208,7 +236,7 @@ class TransactionCoordinator(Actor):
         if transaction is not None and name in self._table.active and not transaction.is_decided:
             reason = f"its time limit of {transaction.timeout_ms / 1_000:g} s was over"
             self._submit(
-                EndTransaction(name, transaction.producer_id, transaction.epoch, False, reason, self._wall_ms())
+                EndTransaction(name, transaction.producer_id, transaction.serial, False, reason, self._wall_ms())
             ).then(lambda done: self._retry_abort(name) if done.error is not None else None)
 
     def _retry_abort(self, name: str) -> None:
@@ -248,11 +276,10 @@ class TransactionCoordinator(Actor):
     def _respond(self, key: TransactionKey) -> None:
         self._wait_deadlines.drop(key)
         transaction = self._table.get(key[0])
-        for promise in self._waiting.pop(key, ()):
-            if transaction is not None and (transaction.producer_id, transaction.epoch) == key[1:]:
-                promise.resolve(transaction.decision)
-            else:
-                promise.reject(_superseded_error(key[0]))
+        is_latest = transaction is not None and (transaction.producer_id, transaction.serial) == key[1:]
+        finished = not is_latest or key[0] not in self._table.active  # only an ended transaction is replaced
+        for promise, decision in self._waiting.pop(key, ()):
+            promise.resolve(decision._replace(finished=finished))
 
     def _schedule_next(self) -> None:
         times = [at for at in (self._timeouts.next_ns, self._wait_deadlines.next_ns) if at is not None]
@@ -264,18 +291,10 @@ class TransactionCoordinator(Actor):
             self.host.alarm(at_ns, self, None)
 
 
-def _superseded_error(name: str) -> PlaitError:
-    return Overloaded(
-        f"{name} has begun a newer transaction; retry to get the outcome of this one",
-        reason="transaction",
-        retry_after_ms=BEGIN_RETRY_MS,
-    )
-
-
 def _describe(name: str, transaction: Transaction) -> dict[str, Any]:
     return {
         "name": name,
-        "state": STATES[transaction.state],
+        "state": STATES[IDLE if transaction.number and transaction.has_ended else transaction.state],
         "producer_id": transaction.producer_id,
         "epoch": transaction.epoch,
         "began_ms": transaction.began_ms,

@@ -3,8 +3,9 @@
 A transaction's records stay invisible until it commits, and the records it acknowledges stay locked. The
 coordinator (cluster/transactions/table.py) decides the outcome and resends it until every partition confirms.
 
-A producer id and an epoch identify a transaction. It may begin here until a deadline in log time, set by the
-coordinator. Its end is remembered until the same deadline, so that a delayed begin cannot reopen it.
+A producer id and a serial (cluster/transactions/serials.py) identify a transaction, and a batch joins the open
+transaction of its epoch. A transaction may begin here until a deadline in log time, set by the coordinator. Its
+end is remembered until the same deadline, so that a delayed begin cannot reopen it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from itertools import chain
 from typing import Any
 
 from cluster.transactions.fences import Fences
+from cluster.transactions.serials import epoch_of, fences_epoch
 from node.delivery import transaction_locks
 from node.delivery.attributes import RecordAttributes
 from node.delivery.history import ABORTED, ACKED, DUPLICATE
@@ -22,7 +24,7 @@ from node.delivery.subscription import Settled, SharedSubscription
 from node.state.dedup import DedupTable
 from node.structures.packed_ranges import PackedRanges
 from node.structures.ranges import Range, extend, normalize
-from plait.wire.errors import BadRequest, Overloaded, PlaitError, TransactionAborted
+from plait.wire.errors import BadRequest, Overloaded, PlaitError, ProducerFenced, TransactionAborted
 from plait.wire.header import BatchHeader
 from replication.machine.interface import Steps, gather_steps
 
@@ -51,6 +53,7 @@ RETRY_MS = 100
 @dataclass(slots=True)
 class OpenTransaction:
     epoch: int
+    """The serial."""
     opened_ms: int
     until_ms: int
     records: list[Range] = field(default_factory=list)
@@ -197,9 +200,14 @@ class Transactions:
     # Batches
 
     def check(self, name: str, header: BatchHeader, attribute_runs: int = 0) -> None:
-        """Check that a transactional batch can be stored. Raises TransactionAborted or BadRequest."""
+        """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or BadRequest."""
         transaction = self._find(header.producer_id, header.producer_epoch)
         if transaction is None:
+            if fences_epoch(self._newest_serial(header.producer_id), header.producer_epoch):
+                raise ProducerFenced(
+                    f"epoch {header.producer_epoch} of producer {header.producer_id} is fenced: its transaction "
+                    "timed out or another producer took its id; the batch was not stored: create a new producer"
+                )
             raise _not_open(header.producer_id, header.producer_epoch)
         if (
             transaction.range_count + max(1, attribute_runs) > TRANSACTION_RANGES_MAX
@@ -253,9 +261,13 @@ class Transactions:
     def _find(self, producer_id: int, epoch: int) -> OpenTransaction | None:
         """Return the transaction if it still accepts records and acks."""
         transaction = self.open.get(producer_id)
-        if transaction is None or transaction.epoch != epoch or transaction.committed is not None:
+        if transaction is None or epoch_of(transaction.epoch) != epoch or transaction.committed is not None:
             return None
         return transaction
+
+    def _newest_serial(self, producer_id: int) -> int:
+        transaction = self.open.get(producer_id)
+        return max(self._fences.last_ended(producer_id), -1 if transaction is None else transaction.epoch)
 
     def _mark_aborted(self, first: int, last: int) -> None:
         if not self._is_queue:

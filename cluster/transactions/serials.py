@@ -1,0 +1,26 @@
+"""Serials, which order the transactions of one producer id.
+
+A native producer gets a new epoch for each transaction, and that epoch is the serial. A Kafka producer runs many
+transactions in one epoch, so the coordinator also numbers them and puts the number above the epoch's 16 bits.
+Neither part ever decreases.
+
+Markers, fences and the commands that open a transaction carry the serial in their `epoch` field, so a delayed one
+cannot affect a later transaction. Only clients' requests and batches carry the bare epoch.
+"""
+
+from __future__ import annotations
+
+EPOCH_BITS = 16
+
+
+def serial_of(epoch: int, number: int) -> int:
+    return number << EPOCH_BITS | epoch
+
+
+def epoch_of(serial: int) -> int:
+    return serial & (1 << EPOCH_BITS) - 1
+
+
+def fences_epoch(serial: int, epoch: int) -> bool:
+    """Return whether `serial` belongs to a Kafka producer that has replaced the one with `epoch`."""
+    return serial >> EPOCH_BITS > 0 and epoch_of(serial) > epoch
