@@ -41,6 +41,8 @@ from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.facade import Broker
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver
+from node.broker.topology import Topology
+from node.groups.announcements import Announcements
 from node.groups.controlled_shutdown import ControlledShutdown
 from node.groups.disk_alarms import DiskAlarms
 from node.groups.leader_cache import LeaderCache
@@ -404,6 +406,7 @@ class Node:
         self.handover = ControlledShutdown(
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
         )
+        self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed)
         self._leader_balancer = LeaderBalancer(
             host,
@@ -483,6 +486,7 @@ class Node:
             DirectReplies(peers, self.node_id),
             status,
             self._settings.limits,
+            Topology(metadata, environment.tasks, self._announcements),
         )
 
     def _context(self) -> PartitionContext:
@@ -518,6 +522,7 @@ class Node:
     def _on_group_leadership(self, group: Group, leads: bool) -> None:
         self._reassigner.on_leadership(group, leads)
         self._leader_balancer.on_leadership(group, leads)
+        self._announcements.on_leadership(group, leads)
 
     def _on_catalogue_leadership(self) -> None:
         replica = self.metadata.replica
@@ -555,6 +560,8 @@ class Node:
             self.replicas.apply_settings()
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):
             self.replicas.apply_settings(result.value.topic_id)
+        elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
+            self._announcements.forget(result.value.groups)
         self.replicas.on_catalogue_change(result)
         if result is None or isinstance(result.command, AccountCommand):
             self.broker.auth.on_users_changed()

@@ -5,6 +5,7 @@ from cluster.model.topic_settings import LEASE_MS_MAX
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.permissions import Grant
 from node.broker.access.session import BrokerSession
+from node.broker.access.topology import TopicView
 from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
@@ -91,6 +92,7 @@ __all__ = [
     "SubscriptionInfo",
     "TopicInfo",
     "TopicPartition",
+    "TopicView",
     "TraceEvent",
     "TraceQuery",
     "TransactionInfo",

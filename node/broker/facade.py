@@ -29,6 +29,7 @@ from node.broker.receiver import Receiver
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
+from node.broker.topology import Topology
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
 from node.metadata.service import Metadata
@@ -66,6 +67,7 @@ class Broker:
         replies: DirectReplies,
         status: StatusService,
         limits: BatchLimits,
+        topology: Topology,
     ) -> None:
         clock, partitioner = consumer_router.clock, Partitioner(metadata.node_id)
         self.limits = limits
@@ -78,6 +80,7 @@ class Broker:
         self.permissions = PermissionAdmin(metadata, tasks)
         self.exclusives = exclusives
         self.replies = replies
+        self.topology = topology
         self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
         self.admin = TopicAdmin(
             metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions

@@ -23,6 +23,7 @@ from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.receiver import Receiver
 from node.broker.subscriptions import TopicSubscriptions
+from node.broker.topology import Topology
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
 from plait.wire.batch import BatchLimits
@@ -56,6 +57,7 @@ class Services(Protocol):
     receiver: Receiver
     replies: DirectReplies
     subscriptions: TopicSubscriptions
+    topology: Topology
     transactions: BrokerTransactions
     users: UserAdmin
 

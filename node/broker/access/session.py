@@ -13,6 +13,7 @@ from node.broker.access.messages import SessionConsumerService, SessionPublisher
 from node.broker.access.namespace import Namespace
 from node.broker.access.services import Services
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
+from node.broker.access.topology import SessionTopology
 from node.broker.access.transactions import SessionTransactions
 
 
@@ -29,6 +30,7 @@ class BrokerSession:
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names)
         self._guard = guard = Guard(broker.access, principal.user, self.names)
         self.admin = SessionAdmin(broker, guard)
+        self.topology = SessionTopology(broker, guard)
         self.cluster = SessionCluster(broker, guard)
         self.permissions = SessionPermissions(broker, guard)
         self.users = SessionUsers(broker, guard)

@@ -1,0 +1,108 @@
+"""A session's view of topics and their leaders. `node/broker/topology.py` documents the operations."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from cluster.catalogue.cluster_settings import ClusterSettings
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import Kind, Settings
+from cluster.placement.leader_lookup import Leader
+from node.broker.access.control import RIGHTS, Right
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from node.broker.topology import Endpoint
+from replication.runtime.actor import Promise
+
+
+@dataclass(frozen=True, slots=True)
+class TopicView:
+    """A topic or queue on which the user has some right, under the client's name for it."""
+
+    name: str
+    topic_id: int
+    kind: Kind
+    settings: Settings
+    groups: tuple[int, ...]
+    """The Raft group of each partition."""
+
+    @property
+    def partitions(self) -> int:
+        return len(self.groups)
+
+
+class SessionTopology:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    @property
+    def node_id(self) -> int:
+        return self._broker.topology.node_id
+
+    @property
+    def is_administrator(self) -> bool:
+        return self._guard.unrestricted
+
+    def refresh(self) -> Promise[None]:
+        self._guard.require_login()
+        return self._broker.topology.refresh()
+
+    def topic(self, name: str) -> TopicView | None:
+        """Look up a topic or queue. Raises PermissionDenied, whether or not it exists."""
+        topic = self._guard.catalogue.topic(self._guard.visible_key(name))
+        return None if topic is None or topic.internal else _view(name, topic)
+
+    def topic_by_id(self, topic_id: int) -> TopicView | None:
+        """Look up a topic or queue. One that the user may not see is reported as missing."""
+        topic = self._guard.catalogue.topic_by_id(topic_id)
+        return None if topic is None else self._if_visible(topic)
+
+    def topics(self) -> list[TopicView]:
+        """List the topics, without queues, on which the user has any right."""
+        self._guard.require_login()
+        return [view for topic in self._guard.catalogue.topics("topic") if (view := self._if_visible(topic))]
+
+    def rights(self, name: str) -> list[Right]:
+        """Return the user's rights on a topic or queue, which need not exist."""
+        key = self._guard.names.qualify(name)
+        return [right for right in RIGHTS if self._guard.may(key, right)]
+
+    def cluster_settings(self) -> ClusterSettings:
+        self._guard.require_login()
+        return self._guard.catalogue.settings
+
+    def node_count(self) -> int:
+        """Count the nodes that can take new replicas, whether or not they are up."""
+        self._guard.require_login()
+        return sum(node.state == "active" for node in self._guard.catalogue.nodes())
+
+    def endpoints(self, listener: str) -> list[Endpoint]:
+        self._guard.require_login()
+        return self._broker.topology.endpoints(listener)
+
+    def leader(self, topic: TopicView, partition: int, listener: str) -> Leader:
+        return self._broker.topology.leader(topic.groups[partition], listener)
+
+    def replicas(self, topic: TopicView, partition: int) -> dict[int, bool]:
+        """Return whether each node with a replica is up, by node id, with the preferred leader first."""
+        topology = self._broker.topology
+        return {node: topology.is_up(node) for node in topology.replicas(topic.groups[partition])}
+
+    def coordinator(self, name: str, listener: str) -> int:
+        self._guard.require_login()
+        return self._broker.topology.coordinator(self._guard.names.qualify(name), listener)
+
+    def controller(self, listener: str) -> int:
+        self._guard.require_login()
+        return self._broker.topology.controller(listener)
+
+    def _if_visible(self, topic: Topic) -> TopicView | None:
+        guard = self._guard
+        if topic.internal or not guard.names.has(topic.name) or not guard.may(topic.name, *RIGHTS):
+            return None
+        return _view(guard.names.unqualify(topic.name), topic)
+
+
+def _view(name: str, topic: Topic) -> TopicView:
+    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups)

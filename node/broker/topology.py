@@ -1,0 +1,68 @@
+"""Where partitions, coordinators and listeners are, from this node's own knowledge, which may be stale."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from cluster.catalogue.machine import METADATA_GROUP
+from cluster.placement.leader_lookup import Leader
+from node.broker.requests import spawn_request
+from node.coordinator.registry import coordinator_of
+from node.groups.announcements import Announcements
+from node.metadata.service import Metadata
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """The advertised address of one listener of a live node."""
+
+    node_id: int
+    host: str
+    port: int
+    rack: str
+
+
+class Topology:
+    """Answers without contacting another node, except in `refresh` (`Broker.topology`)."""
+
+    def __init__(self, metadata: Metadata, tasks: Tasks, announcements: Announcements) -> None:
+        self.node_id = metadata.node_id
+        self.advertise = announcements.advertise
+        self.is_up = announcements.is_up
+        self.replicas = metadata.leader_hints.nodes_of
+        self._metadata = metadata
+        self._tasks = tasks
+        self._announcements = announcements
+
+    def refresh(self) -> Promise[None]:
+        """Bring the local catalogue up to date."""
+        return spawn_request(self._tasks, "refresh", self._metadata.read_barrier())
+
+    def endpoints(self, listener: str) -> list[Endpoint]:
+        """List the live nodes that have a listener, by node id."""
+        return [
+            Endpoint(node.node_id, *address, node.rack)
+            for node in self._metadata.catalogue.nodes()
+            if (address := self._announcements.address(node.node_id, listener))
+        ]
+
+    def leader(self, group: int, listener: str) -> Leader:
+        """Return the node that a listener's clients should use for a Raft group, or node 0 if it has no leader.
+
+        If the leader lacks the listener, this is a node that has it and forwards the requests.
+        """
+        leader = self._announcements.leader(group)
+        if not leader.node_id or self._announcements.address(leader.node_id, listener):
+            return leader
+        endpoints = self.endpoints(listener)
+        return Leader(endpoints[group % len(endpoints)].node_id if endpoints else 0, leader.term)
+
+    def coordinator(self, name: str, listener: str) -> int:
+        """Return the node for a consumer group or transaction, like `leader`. Raises Unavailable."""
+        return self.leader(coordinator_of(self._metadata.catalogue, name), listener).node_id
+
+    def controller(self, listener: str) -> int:
+        """Return the node for the catalogue, like `leader`."""
+        return self.leader(METADATA_GROUP, listener).node_id

@@ -1,0 +1,154 @@
+"""Announcements: each node tells its peers its gateway addresses and the Raft groups that it has begun to lead.
+
+Clients that connect to leaders, such as Kafka's, need both from any node. The state is not replicated: a node sends
+all of it again after a reconnect. Nodes send nothing until one of them advertises an address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from cluster.catalogue.machine import Catalogue
+from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.placement.leader_lookup import Leader, LeaderTable
+from plait.wire.errors import BadRequest
+from replication.group.driver import Group
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Actor, Host, Promise, resolved
+
+CHANNEL = "announce"
+"""Peer channel for announcements."""
+TIMEOUT_MS = 2_000
+RETRY_MS = 200
+LEADERSHIPS_MAX = 2_000
+"""Maximum leaderships in one announcement, which must fit in a request header."""
+
+Address = tuple[str, int]
+
+
+@dataclass(slots=True)
+class _Outbox:
+    """What one peer has not acknowledged yet."""
+
+    groups: dict[int, None] = field(default_factory=dict)
+    due: bool = True
+    in_flight: bool = False
+
+
+class Announcements(Actor):
+    """Sends this node's announcements and records those of its peers."""
+
+    def __init__(
+        self, host: Host, peers: Peers, catalogue: Catalogue, group_of: Callable[[int], Group | None]
+    ) -> None:
+        """`group_of` returns a group's local replica."""
+        super().__init__(host, "announcements")
+        self.node_id = peers.identity.node_id
+        self.is_up = peers.is_up
+        self._peers = peers
+        self._catalogue = catalogue
+        self._group_of = group_of
+        self._addresses: dict[int, dict[str, Address]] = {self.node_id: {}}  # by node, by listener
+        self._led: dict[int, int] = {}  # term by group
+        self._leaders = LeaderTable()
+        self._outboxes: dict[int, _Outbox] = {}
+        peers.serve(CHANNEL, self._on_announcement)
+        peers.on_node.append(self._node_changed)
+
+    def advertise(self, listener: str, address: Address) -> None:
+        """Announce the address at which clients reach one of this node's listeners."""
+        self._addresses[self.node_id][listener] = address
+        self._outboxes.clear()
+        self._schedule()
+
+    def address(self, node: int, listener: str) -> Address | None:
+        """Return a listener's address, or None if the node is down or has announced no such listener."""
+        known = self._addresses.get(node)
+        return known.get(listener) if known else None
+
+    def leader(self, group: int) -> Leader:
+        """Return a group's leader in the latest known term. Its node id is 0 if it is unknown or down."""
+        node = term = 0
+        own = self._group_of(group)
+        if own is not None and not own.failure:
+            node, term = own.leader_node, own.term
+        announced = self._leaders.leader(group)
+        if announced is not None and (announced.term > term or (announced.term == term and not node)):
+            node, term = announced.node_id, announced.term
+        return Leader(node if self.is_up(node) else 0, term)
+
+    def on_leadership(self, group: Group, leads: bool) -> None:
+        if not leads:
+            self._led.pop(group.group, None)
+            return
+        self._led[group.group] = group.term
+        for outbox in self._outboxes.values():
+            outbox.groups[group.group] = None
+            outbox.due = True
+        self._schedule()
+
+    def forget(self, groups: tuple[int, ...]) -> None:
+        """Forget the Raft groups of a deleted topic."""
+        for group in groups:
+            self._leaders.forget(group)
+            self._led.pop(group, None)
+
+    def handle(self, messages: list[Any]) -> None:
+        """Send each peer what it lacks, with one announcement in flight per peer."""
+        if self._catalogue.features < ACCOUNTING_FEATURE:
+            self._schedule(TIMEOUT_MS)
+            return
+        for node in self._peers.nodes_up():
+            outbox = self._outboxes.get(node)
+            if outbox is None:
+                outbox = self._outboxes[node] = _Outbox(dict.fromkeys(self._led))
+            if outbox.due and not outbox.in_flight:
+                self._send(node, outbox)
+
+    def _send(self, node: int, outbox: _Outbox) -> None:
+        groups = list(islice(outbox.groups, LEADERSHIPS_MAX))
+        for group in groups:
+            del outbox.groups[group]
+        outbox.due, outbox.in_flight = bool(outbox.groups), True
+        addresses = [[name, *address] for name, address in self._addresses[self.node_id].items()]
+        leaderships = [[group, self._led[group]] for group in groups if group in self._led]
+        head = [addresses, leaderships, node not in self._addresses]
+        self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
+
+    def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:
+        outbox.in_flight = False
+        if done.error is not None:
+            self._outboxes.pop(node, None)
+            self._schedule(RETRY_MS)
+        elif outbox.due:
+            self._schedule()
+
+    def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        match head:
+            case [list(addresses), list(leaderships), bool(wants_everything), *_]:
+                self._addresses[node] = {name: (host, port) for name, host, port in addresses}
+                for group, term in leaderships:
+                    if not self._catalogue.group_is_deleted(group):
+                        self._leaders.confirm(group, node, term)
+                if wants_everything:
+                    self._outboxes.pop(node, None)
+                self._schedule()
+                return resolved(([], ()))
+        raise BadRequest(f"unknown announcement {head!r:.60} on channel {CHANNEL}")
+
+    def _node_changed(self, node: int, up: bool) -> None:
+        """Start over with a peer that went down or came up, since it may have restarted with other addresses."""
+        self._outboxes.pop(node, None)
+        if not up:
+            self._addresses.pop(node, None)
+        self._schedule()
+
+    def _schedule(self, wait_ms: int = 0) -> None:
+        when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
+        if any(self._addresses.values()) and (self.alarm_ns is None or when_ns < self.alarm_ns):
+            self.host.alarm(when_ns, self, None)
