@@ -73,7 +73,7 @@ AMQP_RECORD_BYTES = 17 << 20
 
 Address = tuple[str, int]
 HTTP = "http"
-LISTENERS = (HTTP, "native", "amqp", "kafka")
+LISTENERS = (HTTP, "native", "amqp", "kafka", "kafka_internal")
 """Values of `OSError.filename` that attribute a bind error to a listener."""
 
 
@@ -95,12 +95,13 @@ class Addresses:
     node_id: int
     join: Sequence[Address]
     amqp: Address | None = None
-    kafka: Address | None = None
+    kafka: Mapping[str, tuple[Address, Address]] = field(default_factory=dict)
+    """The listen and advertised address of each Kafka listener. An advertised port of 0 means the bound port."""
 
     @property
     def clients(self) -> dict[str, Address]:
         """The listen address of each enabled client protocol."""
-        listeners = {"native": self.native, "amqp": self.amqp, "kafka": self.kafka}
+        listeners = {"native": self.native, "amqp": self.amqp} | {name: at for name, (at, _) in self.kafka.items()}
         return {protocol: address for protocol, address in listeners.items() if address}
 
 
@@ -191,8 +192,26 @@ def find_addresses(settings: Settings) -> Addresses:
         initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
         join,
         _protocol_address("amqp", settings.amqp, (native[0], AMQP_PORT) if settings.all_protocols else None),
-        _protocol_address("kafka", settings.kafka, (native[0], KAFKA_PORT) if settings.all_protocols else None),
+        _kafka_addresses(
+            settings, native[0], peer_advertised if initial or join or settings.advertise_peer else None
+        ),
     )
+
+
+def _kafka_addresses(
+    settings: Settings, native_host: str, peer: Address | None
+) -> dict[str, tuple[Address, Address]]:
+    """Parse the Kafka listeners. One on a wildcard host advertises the host of `peer`, or the machine's name."""
+    usual = (native_host, KAFKA_PORT) if settings.all_protocols else None
+    found = {}
+    for name, text, default, advertise in (
+        ("kafka", settings.kafka, usual, settings.advertise_kafka),
+        ("kafka_internal", settings.kafka_internal, None, ""),
+    ):
+        if listen := _protocol_address(name, text, default):
+            advertised = _advertised_address("advertise_kafka", advertise, listen)
+            found[name] = (listen, advertised or (peer[0] if peer else os.uname().nodename, 0))
+    return found
 
 
 def _protocol_address(setting: str, text: str, default: Address | None) -> Address | None:
@@ -316,14 +335,14 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 from gateways.amqp.server import AmqpGateway
 
                 gateways.append(AmqpGateway(tls.for_clients("amqp"), node.broker, *plan.addresses.amqp, limits))
-            if plan.addresses.kafka is not None:
+            for name, (address, advertised) in plan.addresses.kafka.items():
                 from gateways.kafka.options import KafkaOptions
                 from gateways.kafka.server import KafkaGateway
 
-                options = KafkaOptions()
-                gateways.append(
-                    KafkaGateway(tls.for_clients("kafka"), node.broker, *plan.addresses.kafka, limits, options)
+                options = KafkaOptions(
+                    name, *advertised, settings.kafka_auto_create_topics, settings.kafka_default_partitions
                 )
+                gateways.append(KafkaGateway(tls.for_clients("kafka"), node.broker, *address, limits, options))
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             for each in gateways:
                 each.siblings = gateways
@@ -491,7 +510,7 @@ def _announce(settings: Settings, node: Node, addresses: Mapping[str, str]) -> N
             file.write(msgspec.json.encode(ready_info))
         os.replace(temp_path, settings.ready_file)  # atomic, so readers never see a partial file
     if settings.log.format == "console":
-        lines = "".join(f"  {name:8}{address or 'none'}\n" for name, address in addresses.items())
+        lines = "".join(f"  {name:7} {address or 'none'}\n" for name, address in addresses.items())
         print(
             f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
             f"{lines}  data    {data}\n  build   {build}\n"
@@ -563,6 +582,7 @@ def _format_error(error: BaseException, settings: Settings) -> str:
     endpoint, flag = settings.native, "--native"
     if error.filename2:
         endpoint, flag = error.filename2, f"--{error.filename}" if error.filename in LISTENERS else "--peer"
+        flag = flag.replace("_", "-")
     if error.errno == errno.EADDRINUSE:
         return f"{endpoint} is in use by another program; choose another address with {flag}"
     if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and (error.filename2 or not error.filename):

@@ -29,7 +29,7 @@ class Listener(ABC):
     `stop` shuts down gracefully, and cancelling `run` shuts down immediately. Both requeue the clients' leases.
     """
 
-    protocol: ClassVar[str]
+    protocol: str
     logger_name: ClassVar[str]
     tls_scheme: ClassVar[str]
     handshake: ClassVar[str]

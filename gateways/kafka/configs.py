@@ -1,5 +1,156 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
+"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Broker configs are read-only."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any
+
+from gateways.kafka.admin_requests import AdminRequest
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.configs import ALTER_CONFIGS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topic_configs import CONFIGS, TopicConfigs, Type
+from gateways.kafka.topics import Topics
+from node.broker import TopicView
+
+TOPIC, BROKER = 2, 4
+"""Resource types."""
+TOPIC_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE = 1, 4, 5
+SET, DELETE, APPEND, SUBTRACT = range(4)
+BROKER_SYNONYMS = {
+    "log.cleanup.policy": "cleanup.policy",
+    "log.message.timestamp.type": "message.timestamp.type",
+    "log.retention.bytes": "retention.bytes",
+    "log.retention.ms": "retention.ms",
+    "message.max.bytes": "max.message.bytes",
+    "min.insync.replicas": "min.insync.replicas",
+}
+"""Broker configs that give the default of a topic config."""
+
+Changes = Mapping[str, str | None]
+
+
+async def describe_configs(request: Request) -> Response:
+    async def describe(resource: Any) -> Response:
+        if resource.resource_type == BROKER:
+            entries = _broker_entries(request, resource.resource_name)
+        else:
+            entries = _topic_entries(request, _find_topic(request, resource))
+        wanted = set(resource.configuration_keys or ())
+        return {"configs": [each for each in entries if not wanted or each["name"] in wanted]}
+
+    return {"results": await AdminRequest(request).each(request.body.resources, _identify, describe)}
+
+
+def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
+    configs = TopicConfigs(topic, request.broker.limits.max_record_bytes)
+    overrides, entries = configs.overrides(), []
+    for name, config in sorted(CONFIGS.items()):
+        values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
+        entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
+    return entries
+
+
+def _broker_entries(request: Request, name: str) -> list[Response]:
+    topology, options = request.broker.topology, request.session.options
+    if not name:  # the defaults that were set for all brokers through Kafka's API
+        return []
+    if name != str(topology.node_id):
+        raise KafkaError(
+            Code.INVALID_REQUEST, f"this is broker {topology.node_id}, not {name!r:.100}; ask that one"
+        )
+    defaults = TopicConfigs(None, request.broker.limits.max_record_bytes)
+    values = {
+        "auto.create.topics.enable": (Type.BOOLEAN, str(options.auto_create_topics).lower()),
+        "broker.id": (Type.INT, name),
+        "default.replication.factor": (Type.INT, str(topology.default_replicas())),
+        "delete.topic.enable": (Type.BOOLEAN, "true"),
+        "node.id": (Type.INT, name),
+        "num.partitions": (Type.INT, str(options.default_partitions)),
+        **{key: (CONFIGS[config].kind, defaults.default(config)) for key, config in BROKER_SYNONYMS.items()},
+    }
+    return [
+        _entry(request, key, kind, [(value, BROKER_SOURCE)]) | {"read_only": True}
+        for key, (kind, value) in sorted(values.items())
+    ]
+
+
+def _entry(request: Request, name: str, kind: Type, values: list[tuple[str, int]]) -> Response:
+    """Describe a config, given its (value, source) pairs in order of precedence."""
+    entry: Response = {"name": name, "value": values[0][0], "config_source": values[0][1], "config_type": kind}
+    if request.body.include_synonyms:
+        entry["synonyms"] = [{"name": name, "value": value, "source": source} for value, source in values]
+    return entry
+
+
+async def alter_configs(request: Request) -> Response:
+    """Replace all configs of each topic."""
+    return await _alter(request, lambda configs, given: dict.fromkeys(configs.overrides()) | values_of(given))
+
+
+async def incremental_alter_configs(request: Request) -> Response:
+    return await _alter(request, _apply_operations)
+
+
+async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[Any]], Changes]) -> Response:
+    admin, broker = AdminRequest(request), request.broker
+
+    async def alter(resource: Any) -> None:
+        if resource.resource_type == BROKER:
+            raise KafkaError(Code.INVALID_REQUEST, "broker configs are read-only; use `plait cluster set`")
+        topic = _find_topic(request, resource)
+        if len({each.name for each in resource.configs}) < len(resource.configs):
+            raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
+        configs = TopicConfigs(topic, broker.limits.max_record_bytes)
+        settings = configs.to_settings(changes_of(configs, resource.configs))
+        broker.topology.check_settings(topic.kind, topic.name, settings)
+        if settings and not request.body.validate_only:
+            await admin.call(lambda: broker.admin.change(topic.name, settings))
+
+    return {"responses": await admin.each(request.body.resources, _identify, alter)}
+
+
+def values_of(given: Sequence[Any]) -> dict[str, str | None]:
+    """Return a request's configs by name. Raises KafkaError for one without a value."""
+    for each in given:
+        if each.value is None:
+            raise KafkaError(Code.INVALID_CONFIG, f"config {each.name!r:.100} has no value; give one or omit it")
+    return {each.name: each.value for each in given}
+
+
+def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Changes:
+    changes = values_of([each for each in operations if each.config_operation != DELETE])
+    for each in operations:
+        name, operation = each.name, each.config_operation
+        if operation == DELETE:
+            changes[name] = None
+        elif operation in (APPEND, SUBTRACT):
+            current = configs.overrides().get(name) or configs.default(name)
+            if CONFIGS[name].kind is not Type.LIST:
+                raise KafkaError(Code.INVALID_CONFIG, f"config {name} is not a list; set it instead")
+            old, given = ([item.strip() for item in text.split(",")] for text in (current, each.value))
+            items = old + given if operation == APPEND else [item for item in old if item not in given]
+            changes[name] = ",".join(dict.fromkeys(items))
+        elif operation != SET:
+            raise KafkaError(Code.INVALID_REQUEST, f"config operation {operation} is unknown")
+    return changes
+
+
+def _find_topic(request: Request, resource: Any) -> TopicView:
+    if resource.resource_type != TOPIC:
+        raise KafkaError(
+            Code.INVALID_REQUEST,
+            f"only topics and brokers have configs, not resource type {resource.resource_type}",
+        )
+    return request.session.state(Topics).find(resource.resource_name)
+
+
+def _identify(resource: Any) -> dict[str, Hashable]:
+    return {"resource_type": resource.resource_type, "resource_name": resource.resource_name}
+
+
+HANDLERS: Handlers = {
+    DESCRIBE_CONFIGS: describe_configs,
+    ALTER_CONFIGS: alter_configs,
+    INCREMENTAL_ALTER_CONFIGS: incremental_alter_configs,
+}

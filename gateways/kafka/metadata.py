@@ -1,5 +1,155 @@
-"""Metadata, FindCoordinator and DescribeCluster."""
+"""Metadata with automatic topic creation, FindCoordinator and DescribeCluster."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from contextlib import suppress
+
+import trio
+
+from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.schema import NO_UUID
+from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, FIND_COORDINATOR, METADATA
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import NO_NODE, Topics, check_new_name, unconfirmed_error
+from node.broker import TopicView
+from plait.wire.errors import AlreadyExists, NotFound, PlaitError
+
+AUTO_CREATE_MAX = 32
+"""Maximum topics that one request creates. The client asks again for the others."""
+AUTO_CREATE_S = 3.0
+"""How long a request waits for the topics that it creates."""
+COORDINATOR_SCOPES = {0: Scope.GROUP, 1: Scope.TRANSACTION}
+"""The supported key types of FindCoordinator."""
+BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS = 1, 2
+
+# Kafka's ACL operations, as bits
+READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = (1 << bit for bit in range(3, 9))
+CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (1 << bit for bit in range(9, 13))
+TOPIC_OPERATIONS = {"read": READ, "write": WRITE, "configure": CREATE | DELETE | ALTER | ALTER_CONFIGS}
+
+
+async def metadata(request: Request) -> Response:
+    """Describe the live nodes and the topics. Queues appear only when asked for by name or id."""
+    body, topology, topics = request.body, request.broker.topology, request.session.state(Topics)
+    everything = body.topics is None or (request.version == 0 and not body.topics)
+    keys = dict.fromkeys(
+        each.name or "" if each.topic_id == NO_UUID or request.version < 12 else each.topic_id
+        for each in body.topics or ()
+    )
+    is_current = (everything or bool(keys)) and await topics.refresh()
+    failures: dict[str | bytes, Exception] = {}
+    if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
+        failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
+    described = [_describe(request, topic) for topic in topology.topics()] if everything else []
+    for key in keys:
+        try:
+            if topics.get(key) is None:
+                if isinstance(key, str):
+                    check_new_name(key)
+                if key in failures or not is_current:
+                    raise failures.get(key) or unconfirmed_error()
+            described.append(_describe(request, topics.find(key)))
+        except (KafkaError, PlaitError) as error:
+            identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
+            described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
+    return _describe_cluster(request, "node_id") | {"topics": described}
+
+
+async def _create_missing(request: Request, names: list[str]) -> dict[str | bytes, Exception]:
+    """Create the topics that do not exist, and return the error to report for each one that stays missing."""
+    topics, failures = request.session.state(Topics), dict[str | bytes, Exception]()
+    settings = {"partitions": request.session.options.default_partitions}
+    creating = KafkaError(Code.LEADER_NOT_AVAILABLE)
+
+    async def create(name: str) -> None:
+        try:
+            await request.broker.admin.create("topic", name, settings).wait()
+        except PlaitError as error:
+            if not (error.retriable or error.unknown or isinstance(error, AlreadyExists | NotFound)):
+                failures[name] = error
+
+    with trio.move_on_after(AUTO_CREATE_S):
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                with suppress(KafkaError, PlaitError):  # the caller repeats these checks
+                    if topics.get(name) is None:
+                        check_new_name(name)
+                        failures[name] = creating
+                        if len(failures) <= AUTO_CREATE_MAX:
+                            nursery.start_soon(create, name)
+    return failures
+
+
+def _describe(request: Request, topic: TopicView) -> Response:
+    topology, topics = request.broker.topology, request.session.state(Topics)
+    partitions = []
+    for number in range(topic.partitions):
+        leader, epoch = topics.leader(topic, number)
+        replicas = topology.replicas(topic, number)
+        partitions.append(
+            {
+                "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,
+                "partition_index": number,
+                "leader_id": leader,
+                "leader_epoch": epoch,
+                "replica_nodes": list(replicas),
+                "isr_nodes": [node for node, is_up in replicas.items() if is_up],
+                "offline_replicas": [node for node, is_up in replicas.items() if not is_up],
+            }
+        )
+    described: Response = {"name": topic.name, "topic_id": topics.uuid(topic), "partitions": partitions}
+    if request.body.include_topic_authorized_operations:
+        granted = sum(TOPIC_OPERATIONS[right] for right in topology.rights(topic.name))
+        described["topic_authorized_operations"] = granted | DESCRIBE | DESCRIBE_CONFIGS
+    return described
+
+
+def describe_cluster(request: Request) -> Response:
+    kind = request.body.endpoint_type
+    if kind != BROKER_ENDPOINTS:
+        code = Code.MISMATCHED_ENDPOINT_TYPE if kind == CONTROLLER_ENDPOINTS else Code.UNSUPPORTED_ENDPOINT_TYPE
+        raise KafkaError(code, f"Plait has only broker endpoints, not type {kind}; use bootstrap.servers")
+    return _describe_cluster(request, "broker_id")
+
+
+def _describe_cluster(request: Request, id_field: str) -> Response:
+    topology, listener = request.broker.topology, request.session.options.listener
+    described: Response = {
+        "brokers": [
+            {id_field: each.node_id, "host": each.host, "port": each.port, "rack": each.rack or None}
+            for each in topology.endpoints(listener)
+        ],
+        "cluster_id": request.broker.cluster_id,
+        "controller_id": topology.controller(listener) or topology.node_id,  # any node forwards to the real one
+    }
+    if request.body.include_cluster_authorized_operations:
+        administration = CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION if topology.is_administrator else 0
+        described["cluster_authorized_operations"] = (
+            DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | administration
+        )
+    return described
+
+
+def find_coordinator(request: Request) -> Response:
+    if request.version < 4:
+        return _coordinator(request, request.body.key)
+    return {"coordinators": [{"key": key, **_coordinator(request, key)} for key in request.body.coordinator_keys]}
+
+
+def _coordinator(request: Request, key: str) -> Response:
+    topology, listener = request.broker.topology, request.session.options.listener
+    scope = COORDINATOR_SCOPES.get(request.body.key_type)
+    try:
+        if scope is None:
+            raise KafkaError(Code.INVALID_REQUEST, f"key type {request.body.key_type} is not supported")
+        node_id = topology.coordinator(key, listener)
+        for each in topology.endpoints(listener):
+            if each.node_id == node_id:
+                return {"node_id": node_id, "host": each.host, "port": each.port}
+        raise KafkaError(Code.COORDINATOR_NOT_AVAILABLE, "the coordinator has no leader now; try again")
+    except (KafkaError, PlaitError) as error:
+        code, message = request.code(error, scope), request.message(error)
+        return {"error_code": code, "error_message": message, "node_id": NO_NODE, "port": -1}
+
+
+HANDLERS: Handlers = {METADATA: metadata, FIND_COORDINATOR: find_coordinator, DESCRIBE_CLUSTER: describe_cluster}

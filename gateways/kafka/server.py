@@ -24,14 +24,22 @@ class KafkaGateway(Listener):
         self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits, options: KafkaOptions
     ) -> None:
         super().__init__(env, host, port, limits, ListenerCounters())
+        self.protocol = options.listener
         self.heartbeat_interval_s = 0
         self._env = env
         self._broker = broker
         self._options = options
         self._routes = {api.key: (api, handler) for api, handler in HANDLERS.items()}
 
+    async def start(self) -> tuple[str, int]:
+        host, port = await super().start()
+        advertised = (self._options.advertised_host or host, self._options.advertised_port or port)
+        self._broker.topology.advertise(self.protocol, advertised)
+        self._log.info("advertising", host=advertised[0], port=advertised[1])
+        return host, port
+
     def new_session(self, connection: Connection) -> Session:
-        client = f"kafka/{connection.number}"
+        client = f"{self.protocol}/{connection.number}"
         return Session(self._env, self._broker, self.limits, self._options, client, connection, self._routes)
 
     def encode_refusal(self, error: PlaitError) -> bytes:

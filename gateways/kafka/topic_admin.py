@@ -1,5 +1,142 @@
 """CreateTopics, DeleteTopics and CreatePartitions."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Hashable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from gateways.kafka.admin_requests import AdminRequest
+from gateways.kafka.configs import DEFAULT_SOURCE, TOPIC_SOURCE, values_of
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schema import NO_UUID
+from gateways.kafka.schemas.topic_admin import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_TOPICS
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topic_configs import CONFIGS, TopicConfigs
+from gateways.kafka.topics import Topics, check_new_name
+from node.broker import PARTITIONS_MAX, REPLICAS_MAX
+from plait.wire.errors import NotFound
+
+DEFAULT = -1
+"""The number of partitions or replicas that asks for the broker's default."""
+
+
+async def create_topics(request: Request) -> Response:
+    body, broker, topics = request.body, request.broker, request.session.state(Topics)
+    admin, configs = AdminRequest(request, body.timeout_ms), TopicConfigs(None, broker.limits.max_record_bytes)
+
+    async def create(topic: Any) -> Response:
+        name = topic.name
+        if topics.get(name) is not None:
+            # Tools and applications match on Kafka's wording.
+            raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
+        check_new_name(name)
+        given = values_of(topic.configs)
+        settings = _layout(request, topic) | configs.to_settings(given)
+        broker.topology.check_settings("topic", name, settings)
+        result = {
+            "num_partitions": settings["partitions"],
+            "replication_factor": settings.get("replicas") or broker.topology.default_replicas(),
+            "configs": [
+                {
+                    "name": key,
+                    "value": given.get(key) or configs.default(key),
+                    "config_source": TOPIC_SOURCE if key in given else DEFAULT_SOURCE,
+                }
+                for key in sorted(CONFIGS)
+            ],
+        }
+        if not body.validate_only:
+            await admin.call(lambda: broker.admin.create("topic", name, settings))
+            result["topic_id"] = topics.uuid(topics.find(name))
+        return result
+
+    return {"topics": await admin.each(body.topics, _identify, create)}
+
+
+def _layout(request: Request, topic: Any) -> dict[str, Any]:
+    """Return the `partitions` and `replicas` settings of a new topic."""
+    partitions, replicas = topic.num_partitions, topic.replication_factor
+    if topic.assignments:
+        if (partitions, replicas) != (DEFAULT, DEFAULT):
+            raise KafkaError(Code.INVALID_REQUEST, "give either a replica assignment or counts, not both")
+        partitions, replicas = len(topic.assignments), len(topic.assignments[0].broker_ids)
+        if sorted(each.partition_index for each in topic.assignments) != list(range(partitions)):
+            raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "number the partitions from 0, without gaps")
+        _check_assignments(request, topic.assignments, replicas)
+    if partitions == DEFAULT:
+        partitions = request.session.options.default_partitions
+    _check_partitions(partitions, 1)
+    if replicas == DEFAULT:
+        return {"partitions": partitions}
+    replicas_max = min(len(request.broker.topology.active_nodes()), REPLICAS_MAX)
+    if not 1 <= replicas <= replicas_max:
+        raise KafkaError(
+            Code.INVALID_REPLICATION_FACTOR,
+            f"the replication factor must be from 1 to {replicas_max} in this cluster, not {replicas}",
+        )
+    return {"partitions": partitions, "replicas": replicas}
+
+
+def _check_partitions(count: int, low: int) -> None:
+    if not low <= count <= PARTITIONS_MAX:
+        raise KafkaError(
+            Code.INVALID_PARTITIONS,
+            f"the number of partitions must be from {low} to {PARTITIONS_MAX}, not {count}",
+        )
+
+
+def _check_assignments(request: Request, assignments: Sequence[Any], replicas: int) -> None:
+    """Accept only the assignment that Plait's own placement is sure to produce: a replica on every node."""
+    nodes = request.broker.topology.active_nodes()
+    if replicas != len(nodes) or any(sorted(each.broker_ids) != nodes for each in assignments):
+        raise KafkaError(
+            Code.INVALID_REPLICA_ASSIGNMENT,
+            f"Plait places replicas itself; omit the assignment, or list all of the nodes {nodes}",
+        )
+
+
+async def delete_topics(request: Request) -> Response:
+    body, topics = request.body, request.session.state(Topics)
+    admin = AdminRequest(request, body.timeout_ms)
+
+    async def delete(item: tuple[str | None, bytes]) -> Response:
+        name, topic_id = item
+        if (name is None) == (topic_id == NO_UUID):
+            raise KafkaError(Code.INVALID_REQUEST, "give either a topic name or a topic id")
+        topic = topics.find(topic_id if name is None else name)
+        with suppress(NotFound):  # an attempt whose response was lost, or another client, deleted it
+            await admin.call(lambda: request.broker.admin.delete(topic.name, topic.topic_id))
+        return {"name": topic.name, "topic_id": topics.uuid(topic)}
+
+    items = [(each.name, each.topic_id) for each in body.topics] + [(name, NO_UUID) for name in body.topic_names]
+    return {"responses": await admin.each(items, lambda item: {"name": item[0], "topic_id": item[1]}, delete)}
+
+
+async def create_partitions(request: Request) -> Response:
+    body, broker = request.body, request.broker
+    admin = AdminRequest(request, body.timeout_ms)
+
+    async def grow(item: Any) -> None:
+        topic = request.session.state(Topics).find(item.name)
+        broker.topology.check_settings(topic.kind, topic.name, {})
+        _check_partitions(item.count, topic.partitions + 1)
+        if item.assignments:
+            if len(item.assignments) != item.count - topic.partitions:
+                raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "give one assignment for each new partition")
+            _check_assignments(request, item.assignments, len(broker.topology.replicas(topic, 0)))
+        if not body.validate_only:
+            await admin.call(lambda: broker.admin.resize(topic.name, item.count, 0))
+
+    return {"results": await admin.each(body.topics, _identify, grow)}
+
+
+def _identify(topic: Any) -> dict[str, Hashable]:
+    return {"name": topic.name}
+
+
+HANDLERS: Handlers = {
+    CREATE_TOPICS: create_topics,
+    DELETE_TOPICS: delete_topics,
+    CREATE_PARTITIONS: create_partitions,
+}

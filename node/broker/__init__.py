@@ -1,7 +1,7 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
 from cluster.auth.principal import ANONYMOUS
-from cluster.model.topic_settings import LEASE_MS_MAX
+from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.permissions import Grant
 from node.broker.access.session import BrokerSession
@@ -51,6 +51,8 @@ __all__ = [
     "FENCED",
     "LEASE_MS_MAX",
     "NO_LIMIT",
+    "PARTITIONS_MAX",
+    "REPLICAS_MAX",
     "Attachment",
     "BindingInfo",
     "Broker",
@@ -92,6 +94,7 @@ __all__ = [
     "SubscriptionInfo",
     "TopicInfo",
     "TopicPartition",
+    "TopicSettings",
     "TopicView",
     "TraceEvent",
     "TraceQuery",

@@ -1,7 +1,7 @@
 """Announcements: each node tells its peers its gateway addresses and the Raft groups that it has begun to lead.
 
-Clients that connect to leaders, such as Kafka's, need both from any node. The state is not replicated: a node sends
-all of it again after a reconnect. Nodes send nothing until one of them advertises an address.
+Clients that connect to leaders, such as Kafka's, need both from any node. The state is not replicated: a node
+sends all of it again after a reconnect. Nodes send nothing until one of them advertises an address.
 """
 
 from __future__ import annotations

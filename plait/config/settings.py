@@ -98,6 +98,32 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"shape": "HOST:PORT", "default": "off"},
         ),
     ] = ""
+    advertise_kafka: Annotated[
+        str,
+        Meta(
+            description="Address that Kafka clients are told to connect to",
+            extra={"shape": "HOST:PORT", "default": "the --kafka address"},
+        ),
+    ] = ""
+    kafka_internal: Annotated[
+        str,
+        Meta(
+            description="Second listen address for Kafka clients, on the network that the nodes share",
+            extra={"shape": "HOST:PORT", "default": "off"},
+        ),
+    ] = ""
+    kafka_auto_create_topics: Annotated[
+        bool, Meta(description="Create a missing topic when a Kafka client asks for it", extra={"shape": ""})
+    ] = True
+    kafka_default_partitions: Annotated[
+        int,
+        Meta(
+            ge=1,
+            le=1_024,
+            description="Partitions of a topic that a Kafka client creates without a count",
+            extra={"shape": "N"},
+        ),
+    ] = 1
     all_protocols: Annotated[
         bool,
         Meta(description="Serve every protocol on its usual port, on the --native host", extra={"shape": ""}),

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
-from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import Kind, Settings
+from cluster.model.names import check_topic_name
+from cluster.model.topic_settings import Kind, Settings, settings_from
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.control import RIGHTS, Right
 from node.broker.access.guard import Guard
@@ -68,14 +69,18 @@ class SessionTopology:
         key = self._guard.names.qualify(name)
         return [right for right in RIGHTS if self._guard.may(key, right)]
 
-    def cluster_settings(self) -> ClusterSettings:
-        self._guard.require_login()
-        return self._guard.catalogue.settings
+    def check_settings(self, kind: Kind, name: str, settings: dict[str, Any]) -> None:
+        """Raise PlaitError if the user may not configure a topic or queue, or its name or settings are invalid."""
+        check_topic_name(self._guard.key("configure", name))
+        settings_from(kind, settings, self._broker.limits.max_record_bytes)
 
-    def node_count(self) -> int:
-        """Count the nodes that can take new replicas, whether or not they are up."""
+    def active_nodes(self) -> list[int]:
+        """List the nodes that can take new replicas, whether or not they are up."""
         self._guard.require_login()
-        return sum(node.state == "active" for node in self._guard.catalogue.nodes())
+        return [node.node_id for node in self._guard.catalogue.nodes() if node.state == "active"]
+
+    def default_replicas(self) -> int:
+        return min(len(self.active_nodes()), self._guard.catalogue.settings.default_replicas)
 
     def endpoints(self, listener: str) -> list[Endpoint]:
         self._guard.require_login()

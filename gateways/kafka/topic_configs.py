@@ -1,0 +1,196 @@
+"""Translates between Kafka's topic configs and Plait's topic settings.
+
+A config that a client sets is also kept in the topic's `attributes`, so that it is described as it was given.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from difflib import get_close_matches
+from enum import IntEnum
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError
+from node.broker import TopicSettings, TopicView
+from plait.wire.setting_limits import QUANTITY_MAX
+
+ATTRIBUTE_PREFIX = "kafka."
+LONG_MAX = 2**63 - 1
+BATCH_OVERHEAD_BYTES = 1_024
+"""How far `max.message.bytes` may exceed the broker's record limit, because Kafka counts the batch header too."""
+_DEFAULTS = TopicSettings()
+
+
+class Type(IntEnum):
+    BOOLEAN = 1
+    STRING = 2
+    INT = 3
+    LONG = 5
+    DOUBLE = 6
+    LIST = 7
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    kind: Type
+    default: str
+    parse: Callable[[str], Any]
+    """Returns the value of `setting`. Raises ValueError with the valid values."""
+    setting: str = ""
+    """The Plait setting. Without one, the config is stored and has no effect."""
+    show: Callable[[Any], str] = str
+
+
+def _integer(low: int, high: int = LONG_MAX) -> Callable[[str], int]:
+    def parse(text: str) -> int:
+        if not re.fullmatch(r"[+-]?[0-9]{1,19}", text) or not low <= int(text) <= high:
+            raise ValueError(f"a whole number from {low} to {high}")
+        return int(text)
+
+    return parse
+
+
+def _one_of(*choices: str) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if text.lower() not in map(str.lower, choices):
+            raise ValueError(" or ".join(choices))
+        return text.lower()
+
+    return parse
+
+
+def _duration(text: str) -> int:
+    return min(_integer(0)(text), QUANTITY_MAX)
+
+
+def _limit(text: str) -> int | None:
+    value = _integer(-1)(text)
+    return None if value < 0 or value > QUANTITY_MAX else max(value, 1)
+
+
+def _show_limit(value: int | None) -> str:
+    return str(value or -1)
+
+
+def _cleanup(text: str) -> str:
+    return ",".join(sorted({_one_of("compact", "delete")(each.strip()) for each in text.split(",")}))
+
+
+def _timestamps(text: str) -> str:
+    return "create" if _one_of("CreateTime", "LogAppendTime")(text) == "createtime" else "append"
+
+
+def _ratio(text: str) -> None:
+    if not re.fullmatch(r"0|1(\.0*)?|0?\.[0-9]{1,20}", text):
+        raise ValueError("a number from 0 to 1")
+
+
+def _fixed(kind: Type, value: str) -> Config:
+    """Describe a feature that Plait lacks, so that only the value that turns it off is valid."""
+    return Config(kind, value, _one_of(value))
+
+
+CONFIGS = {
+    "cleanup.policy": Config(Type.LIST, "", _cleanup, "cleanup"),
+    "delete.retention.ms": Config(Type.LONG, "", _duration, "tombstone_ms"),
+    "max.message.bytes": Config(Type.INT, "", _integer(1, 2**31 - 1), "max_record_bytes"),
+    "message.timestamp.type": Config(
+        Type.STRING, "", _timestamps, "timestamps", {"create": "CreateTime", "append": "LogAppendTime"}.__getitem__
+    ),
+    "min.compaction.lag.ms": Config(Type.LONG, "", _duration, "compact_lag_ms"),
+    "retention.bytes": Config(Type.LONG, "", _limit, "retention_bytes", _show_limit),
+    "retention.ms": Config(Type.LONG, "", _limit, "retention_ms", _show_limit),
+    # Tuning of Kafka's storage and replication
+    "compression.type": Config(
+        Type.STRING, "producer", _one_of("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd")
+    ),
+    "file.delete.delay.ms": Config(Type.LONG, "60000", _integer(0)),
+    "flush.messages": Config(Type.LONG, str(LONG_MAX), _integer(1)),
+    "flush.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
+    "index.interval.bytes": Config(Type.INT, "4096", _integer(0)),
+    "max.compaction.lag.ms": Config(Type.LONG, str(LONG_MAX), _integer(1)),
+    "min.cleanable.dirty.ratio": Config(Type.DOUBLE, "0.5", _ratio),
+    "min.insync.replicas": Config(Type.INT, "1", _integer(1)),
+    "preallocate": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
+    "segment.bytes": Config(Type.INT, "1073741824", _integer(14)),
+    "segment.index.bytes": Config(Type.INT, "10485760", _integer(4)),
+    "segment.jitter.ms": Config(Type.LONG, "0", _integer(0)),
+    "segment.ms": Config(Type.LONG, "604800000", _integer(1)),
+    "unclean.leader.election.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
+    # Features that Plait lacks
+    "message.timestamp.after.max.ms": _fixed(Type.LONG, str(LONG_MAX)),
+    "message.timestamp.before.max.ms": _fixed(Type.LONG, str(LONG_MAX)),
+    "remote.storage.enable": _fixed(Type.BOOLEAN, "false"),
+}
+
+
+class TopicConfigs:
+    """The configs of one topic, or of a new one, on a broker with a record size limit."""
+
+    def __init__(self, topic: TopicView | None, record_limit_bytes: int) -> None:
+        self._settings = _DEFAULTS if topic is None else topic.settings
+        self._record_limit_bytes = record_limit_bytes
+
+    def default(self, name: str) -> str:
+        config = _config(name)
+        if config.setting == "max_record_bytes":
+            return str(self._record_limit_bytes)
+        return config.show(getattr(_DEFAULTS, config.setting)) if config.setting else config.default
+
+    def overrides(self) -> dict[str, str]:
+        """Return the configs that were set on the topic, through Kafka or as Plait settings."""
+        found, attributes = {}, self._settings.attributes or {}
+        for name, config in CONFIGS.items():
+            given = attributes.get(ATTRIBUTE_PREFIX + name)
+            if isinstance(given, str) and self._is_in_effect(name, given):
+                found[name] = given
+            elif config.setting:
+                default = getattr(_DEFAULTS, config.setting)
+                if (value := getattr(self._settings, config.setting, default)) != default:
+                    found[name] = config.show(value)
+        return found
+
+    def to_settings(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
+        """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
+        settings, attributes = {}, dict(self._settings.attributes or {})
+        for name, text in changes.items():
+            setting = _config(name).setting
+            if text is None:
+                attributes.pop(ATTRIBUTE_PREFIX + name, None)
+                value = getattr(_DEFAULTS, setting, None)
+            else:
+                value = self._parse(name, text)
+                attributes[ATTRIBUTE_PREFIX + name] = text.strip()
+            if setting:
+                settings[setting] = value
+        return settings | ({"attributes": attributes} if changes else {})
+
+    def _is_in_effect(self, name: str, text: str) -> bool:
+        """Return whether a stored config still matches its setting, which other clients can change."""
+        setting = CONFIGS[name].setting
+        try:
+            return not setting or self._parse(name, text) == getattr(self._settings, setting, None)
+        except KafkaError:
+            return False
+
+    def _parse(self, name: str, text: str) -> Any:
+        config, limit_bytes = CONFIGS[name], self._record_limit_bytes
+        try:
+            value = config.parse(text.strip())
+            if config.setting != "max_record_bytes":
+                return value
+            if value > limit_bytes + BATCH_OVERHEAD_BYTES:
+                raise ValueError(f"at most the broker's --max-record-bytes, {limit_bytes}")
+            return min(value, limit_bytes)
+        except ValueError as error:
+            raise KafkaError(Code.INVALID_CONFIG, f"config {name} must be {error}, not {text!r:.100}") from None
+
+
+def _config(name: str) -> Config:
+    if name not in CONFIGS:
+        close = get_close_matches(name[:100], CONFIGS, n=1, cutoff=0.8)
+        hint = f"did you mean {close[0]}?" if close else "remove it"
+        raise KafkaError(Code.INVALID_CONFIG, f"topic config {name!r:.100} is unknown or unsupported; {hint}")
+    return CONFIGS[name]

@@ -1,0 +1,97 @@
+"""Resolves a client's topic names and ids, and finds partition leaders. Use `session.state(Topics)`."""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha256
+
+import trio
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.session import Session
+from node.broker import TopicView
+from plait.wire.errors import PlaitError
+
+NO_NODE = -1
+REFRESH_S = 0.5
+"""How long a request waits for the local catalogue to catch up before it uses what the node knows."""
+_NAME = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
+
+
+class Topics:
+    """One connection's view of topics. A topic id is Plait's id followed by a hash of the cluster id."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._listener = session.options.listener
+        self._node_id = session.node.node_id
+        self._cluster_tag = sha256(session.node.cluster_id.encode()).digest()[:8]
+
+    def uuid(self, topic: TopicView) -> bytes:
+        return topic.topic_id.to_bytes(8) + self._cluster_tag
+
+    def get(self, key: str | bytes) -> TopicView | None:
+        """Look up a name or topic id on this node. Raises PermissionDenied."""
+        topology = self._session.broker.topology
+        if isinstance(key, str):
+            return topology.topic(key)
+        return topology.topic_by_id(int.from_bytes(key[:8])) if key[8:] == self._cluster_tag else None
+
+    def find(self, key: str | bytes) -> TopicView:
+        """Like `get`, but raises KafkaError for an unknown topic."""
+        topic = self.get(key)
+        if topic is not None:
+            return topic
+        if isinstance(key, str):
+            raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {key!r:.300}; create it first")
+        raise KafkaError(Code.UNKNOWN_TOPIC_ID, f"there is no topic with id {key.hex()}; it may have been deleted")
+
+    async def find_current(self, key: str | bytes) -> TopicView:
+        """Like `find`, but catches up with the cluster if this node does not know the topic."""
+        if self.get(key) is None and not await self.refresh():
+            raise unconfirmed_error()
+        return self.find(key)
+
+    async def refresh(self) -> bool:
+        """Try to bring this node's catalogue up to date, and return whether that succeeded."""
+        pending = self._session.broker.topology.refresh()
+        with trio.move_on_after(REFRESH_S):
+            try:
+                await pending.wait()
+            except PlaitError:
+                return False
+            return True
+        return False
+
+    def leader(self, topic: TopicView, partition: int) -> tuple[int, int]:
+        """Return the leader's node id, or NO_NODE, and the leader epoch, which is the Raft term."""
+        leader = self._session.broker.topology.leader(topic, partition, self._listener)
+        return leader.node_id or NO_NODE, leader.term
+
+    def check_leader(self, topic: TopicView, partition: int, current_leader_epoch: int = -1) -> int:
+        """Return the leader epoch. Raises KafkaError unless Metadata sends the partition's clients here."""
+        if not 0 <= partition < len(topic.groups):
+            raise KafkaError(
+                Code.UNKNOWN_TOPIC_OR_PARTITION,
+                f"{topic.name} has the partitions 0 to {topic.partitions - 1}, not {partition}",
+            )
+        node_id, epoch = self.leader(topic, partition)
+        if node_id != self._node_id:
+            raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, f"this node does not lead {topic.name}-{partition}")
+        if current_leader_epoch >= 0 and current_leader_epoch != epoch:
+            code = Code.FENCED_LEADER_EPOCH if current_leader_epoch < epoch else Code.UNKNOWN_LEADER_EPOCH
+            raise KafkaError(code, f"the leader epoch is {epoch}, not {current_leader_epoch}")
+        return epoch
+
+
+def check_new_name(name: str) -> None:
+    """Raise KafkaError for a name that Kafka would not create. Existing topics are reachable under any name."""
+    if not _NAME.fullmatch(name):
+        raise KafkaError(
+            Code.INVALID_TOPIC_EXCEPTION,
+            f"topic name {name!r:.300} is invalid; use 1 to 249 ASCII letters, digits, '.', '_' and '-'",
+        )
+
+
+def unconfirmed_error() -> KafkaError:
+    return KafkaError(Code.LEADER_NOT_AVAILABLE, "this node cannot confirm which topics exist; try again")

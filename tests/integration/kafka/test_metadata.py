@@ -1,0 +1,107 @@
+"""Metadata, coordinators, advertised addresses and automatic topic creation."""
+
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, FIND_COORDINATOR, METADATA
+from tests.integration.amqp.broker import wait_until
+from tests.integration.clusters import free_port
+from tests.integration.kafka.broker import KafkaBroker, running
+from tests.integration.kafka.raw import RawClient
+
+
+def describe(raw, name, version=12, create=False):
+    (topic,) = raw.call(METADATA, version, topics=[{"name": name}], allow_auto_topic_creation=create).topics
+    return topic
+
+
+def addresses(raw):
+    return {each.node_id: f"{each.host}:{each.port}" for each in raw.call(METADATA, 12, topics=[]).brokers}
+
+
+def test_every_version_creates_a_topic_and_names_its_leader(broker, raw, name):
+    assert describe(raw, name).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+    for version in METADATA.versions:
+        topic = describe(raw, name, version, create=True)
+        assert (topic.error_code, [each.leader_id for each in topic.partitions]) == (Code.NONE, [1])
+    assert addresses(raw) == {1: broker.bootstrap}
+
+
+@pytest.mark.parametrize("bad", ["", ".", "a b", "x" * 250, "plait.reserved"], ids=lambda name: name[:20])
+def test_invalid_names_are_not_created(raw, bad):
+    assert describe(raw, bad, create=True).error_code == Code.INVALID_TOPIC_EXCEPTION
+
+
+def test_a_recreated_topic_has_another_id(broker, raw, name):
+    first = describe(raw, name, create=True).topic_id
+    by_id = [{"topic_id": first, "name": None}]
+    assert raw.call(METADATA, 12, topics=by_id).topics[0].name == name
+    with broker.native() as client:
+        client.delete(name)
+    assert describe(raw, name, create=True).topic_id != first
+    assert raw.call(METADATA, 12, topics=by_id).topics[0].error_code == Code.UNKNOWN_TOPIC_ID
+
+
+def test_a_queue_is_found_by_name_but_not_listed(broker, raw, name):
+    with broker.native() as client:
+        client.queue(name)
+        client.topic(f"{name}-topic")
+    assert describe(raw, name).error_code == Code.NONE
+    listed = [each.name for each in raw.call(METADATA, 12, topics=None).topics]
+    assert [each for each in listed if each.startswith((name, "plait."))] == [f"{name}-topic"]
+
+
+def test_coordinators_and_cluster_description(broker, raw):
+    assert raw.call(FIND_COORDINATOR, 0, key="group").node_id == 1
+    found = raw.call(FIND_COORDINATOR, 6, key_type=1, coordinator_keys=["a", "b"]).coordinators
+    assert [(each.key, f"{each.host}:{each.port}") for each in found] == [(key, broker.bootstrap) for key in "ab"]
+    assert raw.call(FIND_COORDINATOR, 3, key="share", key_type=2).error_code == Code.INVALID_REQUEST
+    cluster = raw.call(DESCRIBE_CLUSTER, 2)
+    assert (cluster.cluster_id, cluster.controller_id) == (broker.ready["cluster_id"], 1)
+    assert raw.call(DESCRIBE_CLUSTER, 2, endpoint_type=2).error_code == Code.MISMATCHED_ENDPOINT_TYPE
+
+
+def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
+    """Node 3 lacks the internal listener, and no node has a replica of every partition of `sparse`."""
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    flags = ["--initial", ",".join(peers), "--kafka-auto-create-topics=false", "--kafka-default-partitions", "6"]
+    internal = [["--kafka-internal", "127.0.0.1:0"]] * 2 + [[]]
+    nodes = [KafkaBroker(tmp_path / str(n), "--peer", peers[n], *flags, *internal[n]) for n in range(3)]
+
+    def view(address, topic):
+        with RawClient(address) as raw:
+            return addresses(raw), [
+                (each.leader_id, each.leader_epoch) for each in describe(raw, topic).partitions
+            ]
+
+    def agreed(topic):
+        alive = {node.node_id: node.bootstrap for node in nodes if node.alive}
+        first, *others = [view(address, topic) for address in alive.values()]
+        is_led = first[0] == alive and all(leader in alive for leader, _ in first[1])
+        return first[1] if is_led and all(each == first for each in others) else None
+
+    with running(*nodes):
+        admin = AdminClient({"bootstrap.servers": nodes[0].bootstrap, "log_level": 0})
+        for created in admin.create_topics([NewTopic("sparse", -1, 1), NewTopic("full")]).values():
+            created.result(30)
+        sparse = wait_until(lambda: agreed("sparse"))
+        assert sorted(leader for leader, _ in sparse) == [1, 1, 2, 2, 3, 3]
+        with nodes[1].raw() as raw:
+            assert describe(raw, "missing", create=True).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+            controller = nodes[raw.call(METADATA, 12, topics=[]).controller_id - 1]
+
+        inside = {node.node_id: node.ready["kafka_internal"] for node in nodes[:2]}
+        wait_until(lambda: view(inside[1], "sparse")[0] == inside)
+        assert {leader for leader, _ in view(inside[1], "sparse")[1]} == {1, 2}
+
+        before = wait_until(lambda: agreed("full"))
+        controller.kill()
+        survivor = next(node for node in nodes if node.alive)
+        admin = AdminClient({"bootstrap.servers": survivor.bootstrap, "log_level": 0})
+        admin.create_topics([NewTopic("later", 1)])["later"].result(30)
+        for old, new in zip(before, wait_until(lambda: agreed("full")), strict=True):
+            assert new == old or new[1] > old[1]
+        assert [leader for leader, _ in view(survivor.bootstrap, "sparse")[1]].count(-1) == 2
+        controller.start()
+        assert [leader for leader, _ in wait_until(lambda: agreed("sparse"))] == [leader for leader, _ in sparse]
