@@ -1,15 +1,14 @@
-"""Compiles a field table into a decoder or an encoder for one version, on first use.
+"""Builds the decoder or the encoder of a field table for one version.
 
-The functions are straight-line Python, in which adjacent fixed-size fields share one `struct` call. Their source
-comes only from the field tables.
+Every choice that depends on the version is made once, when the closures are built. Adjacent fixed-size fields
+share one `struct` call.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from itertools import count, groupby
+from collections.abc import Callable, Mapping
+from itertools import groupby
 from typing import Any
 
 from gateways.kafka.limits import ELEMENTS_MAX
@@ -45,6 +44,34 @@ class Struct:
         return repr(vars(self))
 
 
+def compile_decoder(fields: list[Field], version: int, flexible: bool) -> Decoder:
+    read = _Readers(version, flexible).struct(fields)
+
+    def decode(data: memoryview, position: int) -> Any:
+        try:
+            message, position = read(data, position, _Budget())
+            if position <= len(data):
+                return message
+        except (IndexError, struct.error):
+            pass
+        except UnicodeDecodeError:
+            raise Malformed("a string is not UTF-8") from None
+        raise Malformed("the message is truncated")
+
+    return decode
+
+
+def compile_encoder(fields: list[Field], version: int, flexible: bool) -> Encoder:
+    write = _Writers(version, flexible).struct(fields)
+
+    def encode(message: Mapping[str, Any], prefix: bytearray) -> list[Buffer]:
+        parts: list[Buffer] = [prefix]
+        write(message, parts)
+        return parts
+
+    return encode
+
+
 def read_varint(data: memoryview, position: int) -> tuple[int, int]:
     """Return an unsigned varint and the position after it."""
     value = 0
@@ -57,276 +84,270 @@ def read_varint(data: memoryview, position: int) -> tuple[int, int]:
     raise Malformed("a varint is longer than 5 bytes")
 
 
-def _write_varint(out: bytearray, value: int) -> None:
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-
-
-def compile_decoder(fields: list[Field], version: int, flexible: bool) -> Decoder:
-    source = _DecoderSource(version, flexible)
-    with source.block("def run(d, p):"):
-        source.line(f"budget = {ELEMENTS_MAX}")
-        with source.block("try:"):
-            result = source.struct(fields)
-            source.line("if p > len(d): raise IndexError")
-        source.line("except (IndexError, StructError): raise Malformed('the message is truncated') from None")
-        source.line("except UnicodeDecodeError: raise Malformed('a string is not UTF-8') from None")
-        source.line(f"return {result}")
-    return source.build()
-
-
-def compile_encoder(fields: list[Field], version: int, flexible: bool) -> Encoder:
-    source = _EncoderSource(version, flexible)
-    with source.block("def run(message, b):"):
-        source.line("parts = [b]")
-        source.struct(fields, "message")
-        source.line("return parts")
-    return source.build()
+def _varint(value: int) -> bytes:
+    return bytes((value,)) if value < 0x80 else bytes((value & 0x7F | 0x80,)) + _varint(value >> 7)
 
 
 def _is_fixed(field: Field) -> bool:
     return field.kind in _FORMATS and not field.array
 
 
+def _layout(fields: list[Field]) -> struct.Struct:
+    return struct.Struct(">" + "".join(_FORMATS[each.kind] for each in fields))
+
+
+def _length_layout(field: Field, of_array: bool) -> struct.Struct:
+    return struct.Struct(">h" if field.kind == "string" and not of_array else ">i")
+
+
+def _arrange(fields: list[Field], version: int) -> tuple[list[list[Field]], dict[int, Field]]:
+    """Return a version's positional fields, with adjacent fixed-size ones grouped, and its tagged fields."""
+    present = [each for each in fields if version in each.versions]
+    groups: list[list[Field]] = []
+    for fixed, run in groupby((each for each in present if each.tag is None), _is_fixed):
+        adjacent = list(run)
+        groups += [adjacent] if fixed else [[each] for each in adjacent]
+    return groups, dict(sorted((each.tag, each) for each in present if each.tag is not None))
+
+
 def _struct_class(fields: list[Field]) -> type[Struct]:
-    defaults = {
-        each.name: _struct_class(each.fields)()
-        if each.kind == STRUCT and not (each.array or each.nullable)
-        else each.default
-        for each in fields
-    }
+    defaults = {each.name: each.default for each in fields}
+    for each in fields:
+        if each.kind == STRUCT and not (each.array or each.nullable):
+            defaults[each.name] = _struct_class(each.fields)()
     return type("Struct", (Struct,), defaults)
 
 
-class _Source:
-    """The text and the globals of one generated function."""
+class _Budget:
+    """The elements that the rest of a message may have."""
+
+    left = ELEMENTS_MAX
+
+    def spend(self, count: int) -> None:
+        self.left -= count
+        if self.left < 0:
+            raise Malformed(f"the message has more than {ELEMENTS_MAX} array elements")
+
+
+_Read = Callable[[memoryview, int, _Budget], tuple[Any, int]]
+"""Returns a value and the position after it. That may be past the end, which the next read detects."""
+
+
+class _Readers:
+    def __init__(self, version: int, flexible: bool) -> None:
+        self._version = version
+        self._flexible = flexible
+
+    def struct(self, fields: list[Field]) -> _Read:
+        groups, tagged = _arrange(fields, self._version)
+        kind, flexible = _struct_class(fields), self._flexible
+        steps: list[tuple[Any, Any, int]] = [
+            ([each.name for each in group], _layout(group).unpack_from, _layout(group).size)
+            if _is_fixed(group[0])
+            else (group[0].name, self._field(group[0]), 0)
+            for group in groups
+        ]
+        tags = {tag: (each.name, self._field(each)) for tag, each in tagged.items()}
+
+        def read(data: memoryview, position: int, budget: _Budget) -> tuple[Any, int]:
+            result = kind()
+            values = result.__dict__
+            for names, step, fixed_bytes in steps:
+                if fixed_bytes:
+                    values.update(zip(names, step(data, position)))  # noqa: B905 - a keyword makes zip slower
+                    position += fixed_bytes
+                else:
+                    values[names], position = step(data, position, budget)
+            if not flexible or not data[position]:
+                return result, position + flexible
+            count, position = read_varint(data, position)
+            budget.spend(count)
+            for _ in range(count):
+                tag, position = read_varint(data, position)
+                size, position = read_varint(data, position)
+                if tag in tags:
+                    name, read_field = tags[tag]
+                    values[name], end = read_field(data, position, budget)
+                    if end > position + size:
+                        raise Malformed(f"{name} is longer than its tag says")
+                position += size
+            return result, position
+
+        return read
+
+    def _field(self, field: Field) -> _Read:
+        nullable = self._version in field.nullable
+        return self._array(field, nullable) if field.array else self._value(field, nullable)
+
+    def _array(self, field: Field, nullable: bool) -> _Read:
+        read_length, read_item = self._length(field, True, nullable), self._value(field, False)
+
+        def read(data: memoryview, position: int, budget: _Budget) -> tuple[Any, int]:
+            count, position = read_length(data, position)
+            if count < 0:
+                return None, position
+            budget.spend(count)
+            items = []
+            for _ in range(count):
+                item, position = read_item(data, position, budget)
+                items.append(item)
+            return items, position
+
+        return read
+
+    def _value(self, field: Field, nullable: bool) -> _Read:
+        if field.kind in _FORMATS:
+            layout = _layout([field])
+            return lambda data, position, _: (layout.unpack_from(data, position)[0], position + layout.size)
+        if field.kind == STRUCT:
+            read_struct = self.struct(field.fields)
+            if not nullable:
+                return read_struct
+            return lambda data, at, budget: (None, at + 1) if data[at] > 127 else read_struct(data, at + 1, budget)
+        read_length, kind = self._length(field, False, nullable), field.kind
+
+        def read(data: memoryview, position: int, _: _Budget) -> tuple[Any, int]:
+            size, position = read_length(data, position)
+            if size < 0:
+                return None, position
+            view = data[position : position + size]
+            if kind != "string":
+                return view if kind == "records" else view.tobytes(), position + size
+            if size > STRING_BYTES_MAX:
+                raise Malformed(f"{field.name} has {size} bytes, and the limit is {STRING_BYTES_MAX}")
+            return str(view, "utf-8"), position + size
+
+        return read
+
+    def _length(
+        self, field: Field, of_array: bool, nullable: bool
+    ) -> Callable[[memoryview, int], tuple[int, int]]:
+        """A negative length means null."""
+        layout, flexible = _length_layout(field, of_array), self._flexible
+
+        def read(data: memoryview, position: int) -> tuple[int, int]:
+            if not flexible:
+                length, position = layout.unpack_from(data, position)[0], position + layout.size
+            elif (length := data[position] - 1) < 0x7F:
+                position += 1
+            else:
+                length, position = read_varint(data, position)
+                length -= 1
+            if length < 0 and not nullable:
+                raise Malformed(f"{field.name} is null")
+            return length, position
+
+        return read
+
+
+_Write = Callable[[Any, list[Any]], None]
+"""Appends a value to the output, whose last buffer is always a bytearray."""
+
+
+class _Writers:
+    """None is encoded as empty in versions where the field cannot be null."""
 
     def __init__(self, version: int, flexible: bool) -> None:
-        self.version = version
-        self.flexible = flexible
-        self._lines: list[str] = []
-        self._depth = 0
-        self._numbers = count()
-        self._globals: dict[str, Any] = {
-            "Malformed": Malformed,
-            "StructError": struct.error,
-            "pack": struct.pack,
-            "unpack_from": struct.unpack_from,
-            "read_varint": read_varint,
-            "write_varint": _write_varint,
-        }
+        self._version = version
+        self._flexible = flexible
 
-    def line(self, text: str) -> None:
-        self._lines.append(" " * self._depth + text)
+    def struct(self, fields: list[Field]) -> _Write:
+        groups, tagged = _arrange(fields, self._version)
+        known, flexible = frozenset(each.name for each in fields), self._flexible
+        steps: list[tuple[Any, Any, Any, bool]] = [
+            ([each.name for each in group], [each.default for each in group], _layout(group).pack, True)
+            if _is_fixed(group[0])
+            else (group[0].name, group[0].default, self._field(group[0]), False)
+            for group in groups
+        ]
+        tags = [(tag, each, self._field(each)) for tag, each in tagged.items()]
+        tagged_names = frozenset(each.name for each in tagged.values())
 
-    @contextmanager
-    def block(self, header: str) -> Iterator[None]:
-        self.line(header)
-        self._depth += 1
-        yield
-        self._depth -= 1
+        def write(message: Any, parts: list[Any]) -> None:
+            if not known.issuperset(message):
+                raise KeyError(message.keys() - known)
+            get = message.get
+            for names, defaults, step, fixed in steps:
+                if fixed:
+                    parts[-1] += step(*map(get, names, defaults))
+                else:
+                    step(get(names, defaults), parts)
+            if tags and not tagged_names.isdisjoint(message):
+                parts[-1] += _encode_tags(tags, message)
+            elif flexible:
+                parts[-1].append(0)
 
-    def variable(self) -> str:
-        return f"v{next(self._numbers)}"
+        return write
 
-    def constant(self, value: object) -> str:
-        name = self.variable()
-        self._globals[name] = value
-        return name
+    def _field(self, field: Field) -> _Write:
+        nullable = self._version in field.nullable
+        if not field.array:
+            return self._value(field, nullable)
+        (length, null), write_item = self._length(field, True, nullable), self._value(field, False)
 
-    def split(self, fields: list[Field]) -> tuple[list[Field], list[Field]]:
-        """Return this version's positional fields, and its tagged fields in tag order."""
-        present = [each for each in fields if self.version in each.versions]
-        tagged = sorted((each for each in present if each.tag is not None), key=lambda each: each.tag or 0)
-        return [each for each in present if each.tag is None], tagged
+        def write(items: Any, parts: list[Any]) -> None:
+            if items is None:
+                parts[-1] += null
+                return
+            parts[-1] += length(len(items))
+            for item in items:
+                write_item(item, parts)
 
-    def build(self) -> Callable[..., Any]:
-        exec(compile("\n".join(self._lines), "<kafka codec>", "exec"), self._globals)
-        function: Callable[..., Any] = self._globals["run"]
-        return function
+        return write
 
-
-class _DecoderSource(_Source):
-    """Reads `d` at position `p`. A slice past the end is short, and the next read or the final check fails."""
-
-    def struct(self, fields: list[Field]) -> str:
-        """Decode a struct, and return the variable that holds it."""
-        name = self.variable()
-        self.line(f"{name} = {self.constant(_struct_class(fields))}()")
-        positional, tagged = self.split(fields)
-        for fixed, run in groupby(positional, _is_fixed):
-            if fixed:
-                self._fixed({f"{name}.{each.name}": each.kind for each in run})
-            else:
-                for each in run:
-                    self._field(each, f"{name}.{each.name}")
-        if self.flexible:
-            self._tags(tagged, name)
-        return name
-
-    def _fixed(self, kinds: dict[str, str]) -> None:
-        layout = struct.Struct(">" + "".join(_FORMATS[kind] for kind in kinds.values()))
-        self.line(f"{', '.join(kinds)}, = {self.constant(layout.unpack_from)}(d, p); p += {layout.size}")
-
-    def _varint(self) -> None:
-        self.line("n = d[p]; p += 1")
-        self.line("if n > 127: n, p = read_varint(d, p - 1)")
-
-    def _spend(self) -> None:
-        self.line("budget -= n")
-        self.line(f"if budget < 0: raise Malformed('the message has more than {ELEMENTS_MAX} array elements')")
-
-    def _tags(self, tagged: list[Field], name: str) -> None:
-        self._varint()
-        with self.block("if n:"):
-            self._spend()
-            with self.block("for _ in range(n):"):
-                end = self.variable()
-                self.line(f"tag, p = read_varint(d, p); n, p = read_varint(d, p); {end} = p + n")
-                for index, each in enumerate(tagged):
-                    with self.block(f"{'elif' if index else 'if'} tag == {each.tag}:"):
-                        self._field(each, f"{name}.{each.name}")
-                        self.line(f"if p > {end}: raise Malformed('{each.name} is longer than its tag says')")
-                self.line(f"p = {end}")
-
-    def _field(self, field: Field, target: str) -> None:
-        nullable = self.version in field.nullable
-        if field.array:
-            with self._length(field, "int32", target, nullable):
-                self._spend()
-                self._elements(field, target)
-        elif field.kind == STRUCT and nullable:
-            self._fixed({"n": "int8"})
-            self.line(f"if n < 0: {target} = None")
-            with self.block("else:"):
-                self._value(field, target, False)
-        else:
-            self._value(field, target, nullable)
-
-    def _elements(self, field: Field, target: str) -> None:
-        if field.kind in _FORMATS and field.kind != "uuid":
-            code = _FORMATS[field.kind]
-            self.line(
-                f"{target} = list(unpack_from('>%d{code}' % n, d, p)); p += n * {struct.calcsize('>' + code)}"
-            )
-            return
-        items, item = self.variable(), self.variable()
-        self.line(f"{target} = {items} = []")
-        with self.block("for _ in range(n):"):
-            self._value(field, item, False)
-            self.line(f"{items}.append({item})")
-
-    def _value(self, field: Field, target: str, nullable: bool) -> None:
+    def _value(self, field: Field, nullable: bool) -> _Write:
+        if field.kind in _FORMATS:
+            pack = _layout([field]).pack
+            return lambda value, parts: parts[-1].extend(pack(value))
         if field.kind == STRUCT:
-            self.line(f"{target} = {self.struct(field.fields)}")
-        elif field.kind in _FORMATS:
-            self._fixed({target: field.kind})
-        elif field.kind == "string":
-            with self._length(field, "int16", target, nullable):
-                self.line(f"if n > {STRING_BYTES_MAX}: raise Malformed('{field.name} is too long')")
-                self.line(f"{target} = str(d[p:p + n], 'utf-8'); p += n")
-        else:
-            with self._length(field, "int32", target, nullable):
-                self.line(f"{target} = d[p:p + n]{'' if field.kind == 'records' else '.tobytes()'}; p += n")
+            return self.struct(field.fields) if field.array else self._single_struct(field, nullable)
+        (length, null), kind = self._length(field, False, nullable), field.kind
 
-    @contextmanager
-    def _length(self, field: Field, kind: str, target: str, nullable: bool) -> Iterator[None]:
-        """Read a length into `n`, and open the block for a value that is not null."""
-        if self.flexible:
-            self._varint()
-            self.line("n -= 1")
-        else:
-            self._fixed({"n": kind})
-        self.line("if n < 0: " + (f"{target} = None" if nullable else f"raise Malformed('{field.name} is null')"))
-        with self.block("else:"):
-            yield
-
-
-class _EncoderSource(_Source):
-    """Appends to `b`, the last of `parts`. None is encoded as empty in versions where the field cannot be null."""
-
-    def struct(self, fields: list[Field], name: str) -> None:
-        known = self.constant(frozenset(each.name for each in fields))
-        self.line(f"if not {known}.issuperset({name}): raise KeyError({name}.keys() - {known})")
-
-        def get(field: Field) -> str:
-            return f"{name}.get({field.name!r}, {field.default!r})"
-
-        positional, tagged = self.split(fields)
-        for fixed, group in groupby(positional, _is_fixed):
-            run = list(group)
-            if fixed:
-                self._fixed("".join(_FORMATS[each.kind] for each in run), ", ".join(map(get, run)))
+        def write(value: Any, parts: list[Any]) -> None:
+            if value is None:
+                parts[-1] += null
+            elif kind == "records":
+                buffers = value if type(value) is list else [value]
+                size = sum(map(len, buffers))
+                parts[-1] += length(size)
+                if size:
+                    parts += (*buffers, bytearray())
             else:
-                for each in run:
-                    self._field(each, get(each))
-        if not self.flexible:
-            return
-        if tagged:
-            self.line(f"{(count_at := self.variable())} = len(b)")
-        self.line("b.append(0)")
-        for each in tagged:
-            value, outer = self.variable(), self.variable()
-            differs = value if each.array and not each.nullable else f"{value} != {each.default!r}"
-            self.line(f"{value} = {get(each)}")
-            with self.block(f"if {differs}:"):
-                self.line(f"{outer} = b; b = bytearray()")
-                self._field(each, value)
-                self.line(f"write_varint({outer}, {each.tag}); write_varint({outer}, len(b))")
-                self.line(f"{outer} += b; b = {outer}; b[{count_at}] += 1")
+                data = value.encode() if kind == "string" else value
+                parts[-1] += length(len(data))
+                parts[-1] += data
 
-    def _fixed(self, codes: str, values: str) -> None:
-        self.line(f"b += {self.constant(struct.Struct('>' + codes).pack)}({values})")
+        return write
 
-    def _length(self, code: str, length: str) -> None:
-        if self.flexible:
-            self.line(f"n = {length} + 1")
-            self.line("b.append(n) if n < 128 else write_varint(b, n)")
-        else:
-            self._fixed(code, length)
+    def _single_struct(self, field: Field, nullable: bool) -> _Write:
+        write_struct = self.struct(field.fields)
 
-    def _field(self, field: Field, expression: str) -> None:
-        value = self.variable()
-        self.line(f"{value} = {expression}")
-        if self.version not in field.nullable:
-            if not _is_fixed(field):
-                empty = "{}" if field.kind == STRUCT or field.array else "''" if field.kind == "string" else "b''"
-                self.line(f"if {value} is None: {value} = {empty}")
-            self._present(field, value)
-            return
-        single_struct = field.kind == STRUCT and not field.array
-        with self.block(f"if {value} is None:"):
-            if single_struct:
-                self.line("b.append(255)")
-            else:
-                self._length("h" if field.kind == "string" and not field.array else "i", "-1")
-        with self.block("else:"):
-            if single_struct:
-                self.line("b.append(1)")
-            self._present(field, value)
+        def write(value: Any, parts: list[Any]) -> None:
+            if nullable:
+                parts[-1].append(0xFF if value is None else 1)
+            if value is not None or not nullable:
+                write_struct(value or {}, parts)
 
-    def _present(self, field: Field, value: str) -> None:
-        if field.array:
-            self._length("i", f"len({value})")
-            with self.block(f"for {(item := self.variable())} in {value}:"):
-                self._value(field, item)
-        else:
-            self._value(field, value)
+        return write
 
-    def _value(self, field: Field, value: str) -> None:
-        if field.kind == STRUCT:
-            self.struct(field.fields, value)
-        elif field.kind in _FORMATS:
-            self._fixed(_FORMATS[field.kind], value)
-        elif field.kind == "records":
-            self.line(f"if type({value}) is not list: {value} = [{value}]")
-            self.line(f"size = sum(map(len, {value}))")
-            self._length("i", "size")
-            self.line(f"if size: parts += {value}; b = bytearray(); parts.append(b)")
-        else:
-            if field.kind == "string":
-                self.line(f"{value} = {value}.encode()")
-            self._length("h" if field.kind == "string" else "i", f"len({value})")
-            self.line(f"b += {value}")
+    def _length(self, field: Field, of_array: bool, nullable: bool) -> tuple[Callable[[int], bytes], bytes]:
+        """Return the function that encodes a length, and the encoding of None."""
+        length = _compact_length if self._flexible else _length_layout(field, of_array).pack
+        return length, length(-1 if nullable else 0)
+
+
+_SHORT_VARINTS = [_varint(value) for value in range(0x80)]
+
+
+def _compact_length(length: int) -> bytes:
+    return _SHORT_VARINTS[length + 1] if length < 0x7F else _varint(length + 1)
+
+
+def _encode_tags(tags: list[tuple[int, Field, _Write]], message: Mapping[str, Any]) -> bytes:
+    encoded = []
+    for tag, field, write in tags:
+        value = message.get(field.name, field.default)
+        if value if field.array and not field.nullable else value != field.default:
+            write(value, parts := [bytearray()])
+            encoded.append(b"".join([_varint(tag), _varint(sum(map(len, parts))), *parts]))
+    return _varint(len(encoded)) + b"".join(encoded)
