@@ -1,7 +1,8 @@
-"""Sticky partition assignor for consumer groups.
+"""Partition assignors for consumer groups.
 
-Members that subscribe to the same topics differ by at most one partition. A partition moves only if balance
-requires it. Load is balanced across all topics, so many single-partition topics are spread out too.
+The default is sticky. Members that subscribe to the same topics differ by at most one partition. A partition moves
+only if balance requires it. Load is balanced across all topics, so many single-partition topics are spread out
+too.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from collections.abc import Iterable, Mapping
 
 TopicPartition = tuple[int, int]
 """A (topic id, partition) pair."""
+UNIFORM, RANGE = ASSIGNORS = ("uniform", "range")
+"""Kafka's names for `assign` and `assign_ranges`."""
 
 
 def assign(
@@ -25,6 +28,22 @@ def assign(
     stays with its previous target in `targets`, or else with its current owner in `owners`.
     """
     return _Assignor(members, partitions).assign(targets, owners)
+
+
+def assign_ranges(members: Mapping[str, Iterable[int]], partitions: Mapping[int, int]) -> dict[TopicPartition, str]:
+    """Split each topic into consecutive ranges, in the order of `members`.
+
+    Topics with the same subscribers and partition count are split alike, as a join on their keys needs.
+    """
+    subscribers: dict[int, list[str]] = {}
+    for name, topics in members.items():
+        for topic in topics:
+            subscribers.setdefault(topic, []).append(name)
+    return {
+        (topic, partition): names[partition * min(len(names), partitions[topic]) // partitions[topic]]
+        for topic, names in subscribers.items()
+        for partition in range(partitions[topic])
+    }
 
 
 class _Assignor:

@@ -12,12 +12,14 @@ This state has no timers. The leader detects expired sessions and proposes Leave
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 import cbor2
+import msgspec
 
-from cluster.consumer_groups.assignor import TopicPartition, assign
+from cluster.consumer_groups.assignor import RANGE, UNIFORM, TopicPartition, assign, assign_ranges
 from cluster.consumer_groups.commands import (
     AcknowledgeAssignment,
     CommitAsMember,
@@ -40,11 +42,18 @@ GROUP_PARTITIONS_MAX = 10_000
 """Maximum partitions per consumer group, checked when a member joins."""
 COORDINATED_PARTITIONS_MAX = 500_000
 """Maximum partitions across a coordinator's groups, checked when a member joins."""
+KAFKA_GROUP_MEMBERS_MAX = 1_000
+KAFKA_MEMBER_TOPICS_MAX = 10_000
+"""The limits for a Kafka member. Released nodes apply the lower ones to native members, so those cannot change."""
+GROUP_SUBSCRIPTIONS_MAX = 100_000
+"""Maximum (member, topic) pairs per group, which bounds the time of a rebalance."""
+KAFKA_PROFILES_BYTES_MAX = 16 << 20
+"""Maximum size of the Kafka members' subscriptions and other fields per coordinator partition."""
 SESSION_MS_MIN = 100
 SESSION_MS_MAX = 1_800_000
 
-SNAPSHOT_FORMAT = 1
-"""Format version, stored as the first element of a snapshot."""
+SNAPSHOT_FORMAT = 2
+"""Newest format, stored as the first element of a snapshot. Format 1 is written if there is no Kafka member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +62,27 @@ class MemberAssignment:
 
     generation: int
     partitions: tuple[TopicPartition, ...]
+
+
+class KafkaProfile(msgspec.Struct, array_like=True):
+    """The additional state of a member that uses Kafka's consumer protocol. See heartbeats.py."""
+
+    host: str
+    instance_id: str | None
+    rack_id: str | None = None
+    rebalance_ms: int = 0
+    """How long the member may take to release a revoked partition."""
+    topic_names: list[str] = []
+    regex: str = ""
+    assignor: str = ""
+    is_suspended: bool = False
+    """Whether this static member has stopped, so that another may take its place."""
+    revoking_since_ms: int = 0
+    """When the member was told to release the partitions that it still owes, or 0."""
+
+    @property
+    def size_bytes(self) -> int:
+        return len(msgspec.msgpack.encode((self.host, self.instance_id, self.rack_id, self.topic_names, self.regex)))
 
 
 @dataclass(slots=True)
@@ -64,6 +94,7 @@ class Member:
     generation: int
     held: dict[TopicPartition, int] = field(default_factory=dict)
     """The partitions the member owns, each with the generation in which it was granted."""
+    kafka: KafkaProfile | None = None
 
 
 @dataclass(slots=True)
@@ -77,6 +108,25 @@ class Group:
     """The member that should own each partition once the rebalance completes."""
     owners: dict[TopicPartition, str] = field(default_factory=dict)
     """The current owner of each partition: the inverse of `Member.held`."""
+    target_counts: Counter[str] = field(default_factory=Counter)
+    """The number of each member's partitions in `targets`."""
+
+    @property
+    def state(self) -> str:
+        """Kafka's name for the group's state."""
+        return "Stable" if self.owners == self.targets else "Reconciling"
+
+    @property
+    def assignor(self) -> str:
+        """The assignor that most members ask for."""
+        votes = Counter(member.kafka.assignor for member in self.members.values() if member.kafka is not None)
+        return RANGE if votes[RANGE] > votes[UNIFORM] else UNIFORM
+
+    def rename(self, previous: str, name: str) -> None:
+        """Give a member another id, with the same partitions."""
+        self.members[name] = self.members.pop(previous)
+        for table in (self.targets, self.owners):
+            table.update({partition: name for partition, member in table.items() if member == previous})
 
     def assignee(self, partition: TopicPartition) -> str | None:
         """Return a partition's owner, or None if the partition is unowned or being revoked."""
@@ -96,18 +146,27 @@ class GroupMembership:
         self._groups: dict[str, Group] = {}
         self._members = 0
         self._partitions = 0
+        self._profiles_bytes = 0
         self._generation = 0
         self.log_time_ms = 0
         """The highest command timestamp so far."""
 
     # Commands
 
-    def join(self, command: JoinGroup) -> tuple[MemberAssignment, ChangedMembers]:
-        """Add a member and rebalance. Raises LimitReached without changing the state."""
-        self._check_join(command)
+    def join(
+        self, command: JoinGroup, kafka: KafkaProfile | None = None, replaces: str = ""
+    ) -> tuple[MemberAssignment, ChangedMembers]:
+        """Add or update a member and rebalance. Raises LimitReached without changing the state.
+
+        The member takes over the partitions of the member `replaces`, if given.
+        """
+        self._check_join(command, kafka, replaces or command.member)
         group = self._groups.get(command.group)
         if group is None:
             group = self._groups[command.group] = Group()
+        if replaces not in ("", command.member):
+            self.leave(LeaveGroup(command.group, command.member, False, command.log_time_ms))
+            group.rename(replaces, command.member)
         topics = tuple(sorted({topic for topic, _ in command.topics}))
         member = group.members.get(command.member)
         self._advance_time(command.log_time_ms)
@@ -115,6 +174,8 @@ class GroupMembership:
             member = group.members[command.member] = Member("", (), 0, self.log_time_ms, 0)
             self._members += 1
         member.client, member.topics, member.session_ms = command.client, topics, command.session_ms
+        self._profiles_bytes += _size_bytes(kafka) - _size_bytes(member.kafka)
+        member.kafka = kafka
         sizes = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
         affected = self._rebalance(command.group, group, sizes, set() if member.generation else {command.member})
         return self._assigned(group, command.member), affected
@@ -127,6 +188,7 @@ class GroupMembership:
             return []
         self._advance_time(command.log_time_ms)
         self._members -= 1
+        self._profiles_bytes -= _size_bytes(member.kafka)
         for partition in member.held:
             del group.owners[partition]
         affected = self._rebalance(command.group, group, {})
@@ -141,10 +203,14 @@ class GroupMembership:
         if group is None or member is None or member.generation != command.generation:
             return []
         self._advance_time(command.log_time_ms)
-        freed = [partition for partition in member.held if group.targets.get(partition) != command.member]
+        return self.release(command.group, command.member, self.revoked(command.group, command.member))
+
+    def release(self, name: str, member: str, freed: list[TopicPartition]) -> ChangedMembers:
+        """Hand some of a member's revoked partitions to their new owners."""
+        group = self._groups[name]
         for partition in freed:
-            del member.held[partition], group.owners[partition]
-        return self._grant(command.group, group, set(), freed)
+            del group.members[member].held[partition], group.owners[partition]
+        return self._grant(name, group, set(), freed)
 
     def resize(self, command: PartitionsAdded) -> ChangedMembers:
         """Assign a topic's new partitions in every group that subscribes to it."""
@@ -226,12 +292,15 @@ class GroupMembership:
             raise unknown_member_error(group, member)
         return self._assigned(found, member)
 
+    def revoked(self, name: str, member: str) -> list[TopicPartition]:
+        """Return the partitions that a member still owns but must release."""
+        group = self._groups[name]
+        return [partition for partition in group.members[member].held if group.targets.get(partition) != member]
+
     def owes_acknowledgement(self, group: str, member: str) -> bool:
         """Return whether a member still owns a revoked partition."""
         found = self._groups.get(group)
-        if found is None or member not in found.members:
-            return False
-        return any(found.targets.get(partition) != member for partition in found.members[member].held)
+        return found is not None and member in found.members and bool(self.revoked(group, member))
 
     @property
     def untouched(self) -> bool:
@@ -264,16 +333,21 @@ class GroupMembership:
 
     # Internals
 
-    def _check_join(self, command: JoinGroup) -> None:
+    def _check_join(self, command: JoinGroup, kafka: KafkaProfile | None, replaces: str) -> None:
         group = self._groups.get(command.group, Group())
-        new = command.member not in group.members
+        previous = group.members.get(replaces)
+        new = previous is None
+        pairs = sum(len(member.topics) for member in group.members.values() if member is not previous)
+        added_bytes = _size_bytes(kafka) - _size_bytes(previous.kafka if previous is not None else None)
         known = sum(group.partitions.values())
         added = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
         for total, limit, what in (
             (len(self._groups) + (command.group not in self._groups), GROUPS_MAX, "groups"),
-            (len(group.members) + new, GROUP_MEMBERS_MAX, "members per group"),
+            (len(group.members) + new, KAFKA_GROUP_MEMBERS_MAX if kafka else GROUP_MEMBERS_MAX, "members per group"),
             (self._members + new, COORDINATED_MEMBERS_MAX, "members per coordinator"),
-            (len(command.topics), MEMBER_TOPICS_MAX, "topics per member"),
+            (len(command.topics), KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX, "topics per member"),
+            (pairs + len(command.topics), GROUP_SUBSCRIPTIONS_MAX, "pairs of member and topic per group"),
+            (self._profiles_bytes + added_bytes, KAFKA_PROFILES_BYTES_MAX, "bytes of subscriptions per coordinator"),
             (known + added, GROUP_PARTITIONS_MAX, "partitions per group"),
             (self._partitions + added, COORDINATED_PARTITIONS_MAX, "partitions per coordinator"),
         ):
@@ -304,7 +378,12 @@ class GroupMembership:
             partition: owner for partition in group.owners if (owner := group.assignee(partition)) is not None
         }
         members = {member: found.topics for member, found in group.members.items()}
-        group.targets = assign(members, group.partitions, group.targets, group.owners)
+        if group.assignor == RANGE:
+            order = sorted(members, key=lambda member: (_stable_id(member, group.members[member]), member))
+            group.targets = assign_ranges({member: members[member] for member in order}, group.partitions)
+        else:
+            group.targets = assign(members, group.partitions, group.targets, group.owners)
+        group.target_counts = Counter(group.targets.values())
         changed = {owner for partition, owner in assigned.items() if group.assignee(partition) != owner}
         changed |= {
             owner
@@ -351,6 +430,7 @@ class GroupMembership:
                     found.joined_ms,
                     found.generation,
                     [number for partition in sorted(found.held) for number in (*partition, found.held[partition])],
+                    *([msgspec.to_builtins(found.kafka)] if found.kafka is not None else []),
                 ]
                 for member, found in sorted(group.members.items())
             ]
@@ -360,23 +440,27 @@ class GroupMembership:
                 for number in (*partition, numbers[group.targets[partition]])
             ]
             groups.append([name, sorted(group.partitions.items()), members, targets])
-        return cbor2.dumps([SNAPSHOT_FORMAT, self._generation, self.log_time_ms, groups])
+        format_version = SNAPSHOT_FORMAT if self._profiles_bytes else 1
+        return cbor2.dumps([format_version, self._generation, self.log_time_ms, groups])
 
     def restore(self, state: bytes) -> None:
         """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
         format_version, *rest = cbor2.loads(state)
-        if format_version != SNAPSHOT_FORMAT:
+        if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(f"consumer groups of format {format_version}; this version reads {SNAPSHOT_FORMAT}")
         self._generation, self.log_time_ms, groups = rest
-        self._groups = {}
+        self._groups, self._profiles_bytes = {}, 0
         for name, partitions, members, targets in groups:
             group = self._groups[name] = Group(partitions=dict(partitions))
-            for member, client, topics, session_ms, joined_ms, generation, held in members:
+            for member, client, topics, session_ms, joined_ms, generation, held, *kafka in members:
                 found = Member(client, tuple(topics), session_ms, joined_ms, generation, _decode_triples(held))
+                found.kafka = msgspec.convert(kafka[0], KafkaProfile) if kafka else None
+                self._profiles_bytes += _size_bytes(found.kafka)
                 group.members[member] = found
                 group.owners |= dict.fromkeys(found.held, member)
             names = [row[0] for row in members]
             group.targets = {partition: names[number] for partition, number in _decode_triples(targets).items()}
+            group.target_counts = Counter(group.targets.values())
         self._members = sum(len(group.members) for group in self._groups.values())
         self._partitions = sum(sum(group.partitions.values()) for group in self._groups.values())
 
@@ -387,6 +471,15 @@ def unknown_member_error(group: str, member: str) -> StaleGeneration:
         "was done: join again",
         reason="unknown_member",
     )
+
+
+def _size_bytes(kafka: KafkaProfile | None) -> int:
+    return kafka.size_bytes if kafka is not None else 0
+
+
+def _stable_id(name: str, member: Member) -> str:
+    """Return the instance id of a static member, which keeps its place in the range order after a restart."""
+    return (member.kafka and member.kafka.instance_id) or name
 
 
 def _decode_triples(flat: list[int]) -> dict[TopicPartition, int]:

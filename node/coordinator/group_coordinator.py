@@ -34,11 +34,13 @@ from cluster.consumer_groups.commands import (
     encode_group_command,
 )
 from cluster.consumer_groups.deadlines import Deadlines
+from cluster.consumer_groups.heartbeats import HEARTBEAT_COMMAND, apply_heartbeat, decode_heartbeat
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
 from node.coordinator.classic_coordinator import ClassicCoordinator
 from node.coordinator.group_reports import describe_for_sdk, topics_of
+from node.coordinator.group_offsets import GROUP_OFFSETS_COMMAND, apply_group_offsets
 from node.coordinator.offsets import (
     ANY_SEEK,
     CommitOffsets,
@@ -89,6 +91,15 @@ class CoordinatorState:
             return self.transactions.apply_command(command)
         if command[0] == GROUP_COMMAND:
             return self._apply_group(index, command)
+        if command[0] == GROUP_OFFSETS_COMMAND:
+            return apply_group_offsets(self, command)
+        if command[0] == HEARTBEAT_COMMAND:
+            heartbeat = decode_heartbeat(command)
+            self.classic.check_unused(heartbeat.group)
+            status, woken = apply_heartbeat(self.groups, heartbeat)
+            self.classic.forget(heartbeat.group)
+            self._wake_members(woken)
+            return status
         if command[0] == CLASSIC_COMMAND:
             classic = decode_classic_command(command)
             result = self._apply_classic(index, classic)
@@ -290,6 +301,10 @@ class Coordinator(Actor):
 
         self.replica.read_index().then(confirmed)
         return promise
+
+    def renew_session(self, group: str, member: str) -> None:
+        """Restart the session timer of a member that has sent a Kafka heartbeat."""
+        self._renew_session((group, member))
 
     def position(self, subscription: str, topic_id: int, known_epoch: int, wait_ms: int) -> Promise[Position]:
         """Return a subscription's offsets, waiting up to `wait_ms` for a seek newer than `known_epoch`.

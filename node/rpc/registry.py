@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from node.rpc import browse, classic_groups, groups, partition, queues, receive, transactions
+from node.rpc import browse, classic_groups, groups, kafka_groups, partition, queues, receive, transactions
 from node.rpc.base import Rpc
 
 _TYPES: tuple[type[Rpc[Any]], ...] = (
@@ -36,6 +36,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     partition.SeekSharedRpc,
     groups.WatchSeekRpc,
     groups.SeekStreamRpc,
+    *kafka_groups.RPCS,
     transactions.BeginTransactionRpc,
     transactions.AddParticipantsRpc,
     transactions.EndTransactionRpc,
