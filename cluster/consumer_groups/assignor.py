@@ -30,7 +30,9 @@ def assign(
     return _Assignor(members, partitions).assign(targets, owners)
 
 
-def assign_ranges(members: Mapping[str, Iterable[int]], partitions: Mapping[int, int]) -> dict[TopicPartition, str]:
+def assign_ranges(
+    members: Mapping[str, Iterable[int]], partitions: Mapping[int, int]
+) -> dict[TopicPartition, str]:
     """Split each topic into consecutive ranges, in the order of `members`.
 
     Topics with the same subscribers and partition count are split alike, as a join on their keys needs.

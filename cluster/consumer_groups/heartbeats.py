@@ -136,7 +136,9 @@ def _join(groups: GroupMembership, heartbeat: Heartbeat) -> ChangedMembers:
     return groups.join(command, profile, previous[0] if previous is not None else "")[1]
 
 
-def _update(groups: GroupMembership, heartbeat: Heartbeat, member: Member, profile: KafkaProfile) -> ChangedMembers:
+def _update(
+    groups: GroupMembership, heartbeat: Heartbeat, member: Member, profile: KafkaProfile
+) -> ChangedMembers:
     updated = _updated(profile, heartbeat)
     if updated == profile and heartbeat.topics is None:
         return []

@@ -82,7 +82,9 @@ class KafkaProfile(msgspec.Struct, array_like=True):
 
     @property
     def size_bytes(self) -> int:
-        return len(msgspec.msgpack.encode((self.host, self.instance_id, self.rack_id, self.topic_names, self.regex)))
+        return len(
+            msgspec.msgpack.encode((self.host, self.instance_id, self.rack_id, self.topic_names, self.regex))
+        )
 
 
 @dataclass(slots=True)
@@ -343,11 +345,19 @@ class GroupMembership:
         added = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
         for total, limit, what in (
             (len(self._groups) + (command.group not in self._groups), GROUPS_MAX, "groups"),
-            (len(group.members) + new, KAFKA_GROUP_MEMBERS_MAX if kafka else GROUP_MEMBERS_MAX, "members per group"),
+            (
+                len(group.members) + new,
+                KAFKA_GROUP_MEMBERS_MAX if kafka else GROUP_MEMBERS_MAX,
+                "members per group",
+            ),
             (self._members + new, COORDINATED_MEMBERS_MAX, "members per coordinator"),
             (len(command.topics), KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX, "topics per member"),
             (pairs + len(command.topics), GROUP_SUBSCRIPTIONS_MAX, "pairs of member and topic per group"),
-            (self._profiles_bytes + added_bytes, KAFKA_PROFILES_BYTES_MAX, "bytes of subscriptions per coordinator"),
+            (
+                self._profiles_bytes + added_bytes,
+                KAFKA_PROFILES_BYTES_MAX,
+                "bytes of subscriptions per coordinator",
+            ),
             (known + added, GROUP_PARTITIONS_MAX, "partitions per group"),
             (self._partitions + added, COORDINATED_PARTITIONS_MAX, "partitions per coordinator"),
         ):

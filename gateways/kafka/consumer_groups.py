@@ -1,5 +1,158 @@
 """ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848)."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import groupby
+from typing import Any
+from uuid import uuid4
+
+from gateways.kafka.classic_groups import group_error_code
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.group_admin import GROUP_OPERATIONS
+from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import Topics
+from node.broker import TopicView
+from node.broker.kafka_groups import JOIN_EPOCH, Heartbeat, MemberDescription
+from plait.wire.errors import PlaitError
+
+HEARTBEAT_INTERVAL_MS = 1_000
+"""A member learns of a rebalance only from a heartbeat, so this is shorter than Kafka's 5 seconds."""
+RECONCILING_INTERVAL_MS = 200
+"""The interval for a member that waits for partitions or has some to release."""
+CONSUMER_MEMBER_TYPE = 1
+_REASONS = {
+    "assignor": Code.UNSUPPORTED_ASSIGNOR,
+    "fenced_epoch": Code.FENCED_MEMBER_EPOCH,
+    "inconsistent_protocol": Code.GROUP_ID_NOT_FOUND,
+    "regex": Code.INVALID_REGULAR_EXPRESSION,
+    "topic": Code.TOPIC_AUTHORIZATION_FAILED,
+    "unreleased_instance": Code.UNRELEASED_INSTANCE_ID,
+}
+
+
+async def consumer_group_heartbeat(request: Request) -> Response:
+    body = request.body
+    needs_id = request.version == 0 and body.member_epoch == JOIN_EPOCH and not body.member_id
+    member_id = str(uuid4()) if needs_id else body.member_id
+    try:
+        heartbeat = Heartbeat(
+            group=body.group_id,
+            member=member_id,
+            epoch=body.member_epoch,
+            client=request.client_id or "",
+            host=request.session.peer_host,
+            instance_id=body.instance_id,
+            rack_id=body.rack_id or None,
+            rebalance_ms=body.rebalance_timeout_ms if body.rebalance_timeout_ms >= 0 else None,
+            topic_names=None if body.subscribed_topic_names is None else sorted(set(body.subscribed_topic_names)),
+            regex=body.subscribed_topic_regex,
+            assignor=body.server_assignor,
+            owned=None if body.topic_partitions is None else await _owned(request, body.topic_partitions),
+        )
+        status = await request.broker.kafka_groups.heartbeat(heartbeat).wait()
+    except PlaitError as error:
+        code = _REASONS.get(error.details.get("reason", "")) or group_error_code(request, error)
+        return {"error_code": code, "error_message": request.message(error)}
+    response: Response = {
+        "member_id": member_id,
+        "member_epoch": status.epoch,
+        "heartbeat_interval_ms": HEARTBEAT_INTERVAL_MS if status.is_stable else RECONCILING_INTERVAL_MS,
+    }
+    is_full_request = heartbeat.rebalance_ms is not None and heartbeat.owned is not None
+    if status.epoch > 0 and (status.epoch != heartbeat.epoch or is_full_request):
+        uuid = request.session.state(Topics).uuid
+        assigned = _by_topic(request, status.partitions)
+        response["assignment"] = {
+            "topic_partitions": [{"topic_id": uuid(view), "partitions": numbers} for view, numbers in assigned]
+        }
+    return response
+
+
+async def _owned(request: Request, owned: list[Any]) -> list[tuple[int, int]]:
+    """Translate the partitions that a member reports, without those of deleted topics."""
+    topics = request.session.state(Topics)
+
+    def known() -> Iterator[tuple[TopicView, list[int]]]:
+        for topic in owned:
+            with suppress(KafkaError):
+                yield topics.find(topic.topic_id), topic.partitions
+
+    found = list(known())
+    if len(found) < len(owned):  # on a node that is behind, leaving a topic out would release its partitions
+        await request.broker.topology.refresh().wait()
+        found = list(known())
+    return sorted({(view.topic_id, number) for view, numbers in found for number in numbers})
+
+
+async def consumer_group_describe(request: Request) -> Response:
+    groups = []
+    for name in dict.fromkeys(request.body.group_ids):
+        try:
+            groups.append({"group_id": name, **await _describe(request, name)})
+        except (KafkaError, PlaitError) as error:
+            groups.append(
+                {"group_id": name, "error_code": request.code(error), "error_message": request.message(error)}
+            )
+    return {"groups": groups}
+
+
+async def _describe(request: Request, name: str) -> Response:
+    group = await request.broker.kafka_groups.describe(name).wait()
+    if group is None:  # clients then try DescribeGroups
+        raise KafkaError(Code.GROUP_ID_NOT_FOUND, f"group {name} has no members that use the consumer protocol")
+    epoch = max(member.epoch for member in group.members)
+    return {
+        "group_state": group.state,
+        "group_epoch": epoch,
+        "assignment_epoch": epoch,
+        "assignor_name": group.assignor,
+        "members": [_describe_member(request, member) for member in group.members],
+        **({"authorized_operations": GROUP_OPERATIONS} if request.body.include_authorized_operations else {}),
+    }
+
+
+def _describe_member(request: Request, member: MemberDescription) -> Response:
+    uuid = request.session.state(Topics).uuid
+
+    def assignment(partitions: list[tuple[int, int]]) -> Response:
+        return {
+            "topic_partitions": [
+                {"topic_id": uuid(view), "topic_name": view.name, "partitions": numbers}
+                for view, numbers in _by_topic(request, partitions)
+            ]
+        }
+
+    row = {
+        "member_id": member.member,
+        "member_epoch": member.epoch,
+        "client_id": member.client,
+        "assignment": assignment(member.owned),
+        "target_assignment": assignment(member.target),
+        "member_type": CONSUMER_MEMBER_TYPE,
+    }
+    if (kafka := member.kafka) is None:
+        views = map(request.broker.topology.topic_by_id, member.topic_ids)
+        return row | {"subscribed_topic_names": [view.name for view in views if view is not None]}
+    return row | {
+        "instance_id": kafka.instance_id,
+        "rack_id": kafka.rack_id,
+        "client_host": f"/{kafka.host}",
+        "subscribed_topic_names": kafka.topic_names,
+        "subscribed_topic_regex": kafka.regex or None,
+    }
+
+
+def _by_topic(request: Request, partitions: list[tuple[int, int]]) -> Iterator[tuple[TopicView, list[int]]]:
+    """Group sorted partitions by topic, without those of deleted topics."""
+    for topic_id, pairs in groupby(partitions, lambda pair: pair[0]):
+        if (view := request.broker.topology.topic_by_id(topic_id)) is not None:
+            yield view, [number for _, number in pairs]
+
+
+HANDLERS: Handlers = {
+    CONSUMER_GROUP_HEARTBEAT: consumer_group_heartbeat,
+    CONSUMER_GROUP_DESCRIBE: consumer_group_describe,
+}

@@ -1,5 +1,192 @@
 """OffsetCommit, OffsetFetch and OffsetDelete."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any
+
+from gateways.kafka.classic_groups import group_error_code
+from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.schemas.offsets import OFFSET_COMMIT, OFFSET_DELETE, OFFSET_FETCH
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import Topics
+from node.broker import TopicView
+from node.broker.kafka_groups import METADATA_BYTES_MAX, NO_OFFSET, FetchedOffsets, GroupOffset
+from plait.wire.errors import LimitReached, PlaitError
+
+TOPIC_ID_VERSION = 10
+"""The first version of OffsetCommit and OffsetFetch that identifies topics by id."""
+
+
+async def offset_commit(request: Request) -> Response:
+    body, offsets = request.body, []
+    rows = [[_row(each) for each in topic.partitions] for topic in body.topics]
+    try:
+        for topic, view, results in zip(body.topics, await _find(request, body.topics), rows, strict=True):
+            for each, result in zip(topic.partitions, results, strict=True):
+                number, metadata = each.partition_index, each.committed_metadata or ""
+                if isinstance(view, Code) or not 0 <= number < view.partitions:
+                    result["error_code"] = _partition_error(view)
+                elif len(metadata.encode()) > METADATA_BYTES_MAX:
+                    result["error_code"] = Code.OFFSET_METADATA_TOO_LARGE
+                else:
+                    offset, epoch = each.committed_offset, each.committed_leader_epoch
+                    offsets.append(GroupOffset(view.topic_id, number, offset, epoch, metadata))
+        if offsets:
+            await request.broker.kafka_groups.commit(
+                body.group_id, body.member_id, body.generation_id_or_member_epoch, body.group_instance_id, offsets
+            ).wait()
+    except PlaitError as error:
+        code = _commit_error_code(request, error)
+        for results in rows:
+            for result in results:
+                result["error_code"] = result["error_code"] or code
+    return {"topics": [_topic(request, *each) for each in zip(body.topics, rows, strict=True)]}
+
+
+def _commit_error_code(request: Request, error: PlaitError) -> Code:
+    if isinstance(error, LimitReached):
+        return Code.INVALID_COMMIT_OFFSET_SIZE
+    if error.details.get("reason") == "stale_epoch":
+        return Code.STALE_MEMBER_EPOCH if request.version >= 9 else Code.ILLEGAL_GENERATION
+    return group_error_code(request, error)
+
+
+async def offset_fetch(request: Request) -> Response:
+    if request.version < 8:
+        return await _fetch_group(request, request.body)
+    unique = {group.group_id: group for group in request.body.groups}
+    return {"groups": [{"group_id": name, **await _fetch_group(request, group)} for name, group in unique.items()]}
+
+
+async def _fetch_group(request: Request, group: Any) -> Response:
+    try:
+        if group.topics is None:
+            return {"topics": await _fetch_all(request, group.group_id)}
+        views = await _find(request, group.topics)
+        topic_ids = [view.topic_id for view in views if isinstance(view, TopicView)]
+        found = _Offsets(request, await request.broker.kafka_groups.fetch(group.group_id, topic_ids).wait())
+    except PlaitError as error:
+        code = request.code(error)
+        failed = [  # version 1 has no error code for the group
+            _topic(request, topic, [_fetched_row(number, code) for number in topic.partition_indexes])
+            for topic in (group.topics if request.version < 2 else ())
+        ]
+        return {"error_code": code, "topics": failed}
+    return {
+        "topics": [
+            _topic(request, topic, [found.row(view, number) for number in topic.partition_indexes])
+            for topic, view in zip(group.topics, views, strict=True)
+        ]
+    }
+
+
+async def _fetch_all(request: Request, group: str) -> list[Response]:
+    topology, topics = request.broker.topology, request.session.state(Topics)
+    await topology.refresh().wait()
+    fetched = await request.broker.kafka_groups.fetch(group, None).wait()
+    found = _Offsets(request, fetched)
+    return [
+        {"name": view.name, "partitions": [found.row(view, each.partition) for each in offsets]}
+        | ({"topic_id": topics.uuid(view)} if request.version >= TOPIC_ID_VERSION else {})
+        for topic_id, offsets in groupby(fetched.offsets, lambda each: each.topic_id)
+        if (view := topology.topic_by_id(topic_id)) is not None
+    ]
+
+
+class _Offsets:
+    """A group's offsets, indexed by partition."""
+
+    def __init__(self, request: Request, fetched: FetchedOffsets) -> None:
+        self._stored = {(each.topic_id, each.partition): each for each in fetched.offsets}
+        self._unstable = set(fetched.unstable if request.body.require_stable else ())
+        self._answered: set[tuple[int, int]] = set()
+
+    def row(self, view: TopicView | Code, number: int) -> Response:
+        if isinstance(view, Code):
+            return _fetched_row(number, Code.NONE if view == Code.UNKNOWN_TOPIC_OR_PARTITION else view)
+        key = (view.topic_id, number)
+        if key in self._unstable:
+            return _fetched_row(number, Code.UNSTABLE_OFFSET_COMMIT)
+        stored = self._stored.get(key)
+        if stored is None:
+            return _fetched_row(number, Code.NONE)
+        if stored.metadata and key in self._answered:  # repeats could make a small request's response huge
+            return _fetched_row(number, Code.INVALID_REQUEST)
+        self._answered.add(key)
+        return {
+            "partition_index": number,
+            "committed_offset": stored.offset,
+            "committed_leader_epoch": stored.leader_epoch,
+            "metadata": stored.metadata,
+        }
+
+
+def _fetched_row(number: int, code: Code) -> Response:
+    return {"partition_index": number, "committed_offset": NO_OFFSET, "metadata": "", "error_code": code}
+
+
+async def offset_delete(request: Request) -> Response:
+    body, wanted = request.body, dict[int, list[int]]()
+    views = await _find(request, body.topics)
+    for topic, view in zip(body.topics, views, strict=True):
+        if isinstance(view, TopicView):
+            numbers = (each.partition_index for each in topic.partitions)
+            wanted.setdefault(view.topic_id, []).extend(each for each in numbers if 0 <= each < view.partitions)
+    kept = set(await request.broker.kafka_groups.delete(body.group_id, wanted).wait())
+
+    def row(view: TopicView | Code, partition: Any) -> Response:
+        if isinstance(view, Code) or not 0 <= partition.partition_index < view.partitions:
+            return _row(partition, _partition_error(view))
+        return _row(partition, Code.GROUP_SUBSCRIBED_TO_TOPIC if view.topic_id in kept else Code.NONE)
+
+    return {
+        "topics": [
+            _topic(request, topic, [row(view, each) for each in topic.partitions])
+            for topic, view in zip(body.topics, views, strict=True)
+        ]
+    }
+
+
+async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | Code]:
+    """Return each requested topic, or the reason why the user cannot have offsets in it."""
+    topics = request.session.state(Topics)
+
+    def find(topic: Any) -> TopicView | Code:
+        try:
+            view = topics.find(topic.topic_id if request.version >= TOPIC_ID_VERSION else topic.name)
+            request.broker.kafka_groups.require_topic(view.topic_id)
+        except (KafkaError, PlaitError) as error:
+            return request.code(error, Scope.TOPIC)
+        return view
+
+    def is_known(topic: Any, view: TopicView | Code) -> bool:
+        if isinstance(view, Code):
+            return view == Code.TOPIC_AUTHORIZATION_FAILED
+        return request.api is OFFSET_FETCH or all(
+            each.partition_index < view.partitions for each in topic.partitions
+        )
+
+    views = list(map(find, requested))
+    if all(map(is_known, requested, views)):
+        return views
+    await request.broker.topology.refresh().wait()
+    return list(map(find, requested))
+
+
+def _partition_error(view: TopicView | Code) -> Code:
+    return view if isinstance(view, Code) else Code.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def _row(partition: Any, code: Code = Code.NONE) -> Response:
+    return {"partition_index": partition.partition_index, "error_code": code}
+
+
+def _topic(request: Request, topic: Any, partitions: list[Response]) -> Response:
+    if request.version >= TOPIC_ID_VERSION:
+        return {"topic_id": topic.topic_id, "partitions": partitions}
+    return {"name": topic.name, "partitions": partitions}
+
+
+HANDLERS: Handlers = {OFFSET_COMMIT: offset_commit, OFFSET_FETCH: offset_fetch, OFFSET_DELETE: offset_delete}

@@ -21,6 +21,7 @@ from node.broker.direct_replies import DirectReplies
 from node.broker.exchange_publisher import ExchangePublisher
 from node.broker.exchanges import ExchangeAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
+from node.broker.kafka_groups import KafkaGroups
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
 from node.broker.queue_admin import QueueAdmin
@@ -100,6 +101,7 @@ class Broker:
         self.receiver = Receiver(metadata, resolver, rpc, tasks, clock, self.consumers)
         self.offsets = CommittedOffsets(metadata, resolver, rpc, tasks)
         self.classic_groups = ClassicGroupService(metadata, rpc, tasks, replicas)
+        self.kafka_groups = KafkaGroups(metadata, rpc, tasks)
         self.groups = ConsumerGroups(metadata, resolver, rpc, tasks)
         self.transactions = BrokerTransactions(metadata, resolver, rpc, tasks)
 

@@ -39,8 +39,8 @@ from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, 
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
 from node.coordinator.classic_coordinator import ClassicCoordinator
-from node.coordinator.group_reports import describe_for_sdk, topics_of
 from node.coordinator.group_offsets import GROUP_OFFSETS_COMMAND, apply_group_offsets
+from node.coordinator.group_reports import describe_for_sdk, topics_of
 from node.coordinator.offsets import (
     ANY_SEEK,
     CommitOffsets,

@@ -6,20 +6,29 @@ A command is the byte GROUP_OFFSETS_COMMAND followed by a MessagePack array. It 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import msgspec
 
 from cluster.consumer_groups.assignor import TopicPartition
+from cluster.consumer_groups.classic import ClassicGroups
+from cluster.consumer_groups.membership import GroupMembership
 from cluster.model.commands import CommandUnknown
-from node.coordinator.offsets import NO_ANNOTATION, CommitOffsets, decode_command, encode_command
+from node.coordinator.offsets import NO_ANNOTATION, CommitOffsets, OffsetStore, decode_command, encode_command
+from node.coordinator.pending_offsets import CoordinatedTransactions
 from plait.wire.errors import InUse, NotFound
-
-if TYPE_CHECKING:
-    from node.coordinator.group_coordinator import CoordinatorState
 
 GROUP_OFFSETS_COMMAND = 165
 NO_OFFSET = -1
+
+
+class CoordinatorParts(Protocol):
+    """Implemented by `CoordinatorState`."""
+
+    positions: OffsetStore
+    groups: GroupMembership
+    classic: ClassicGroups
+    transactions: CoordinatedTransactions
 
 
 class GroupOffset(msgspec.Struct, frozen=True, array_like=True):
@@ -85,8 +94,8 @@ def encode_commits(group: str, offsets: list[GroupOffset], log_time_ms: int) -> 
     ]
 
 
-def apply_group_offsets(state: CoordinatorState, payload: bytes) -> list[int]:
-    """Apply a command, and return the ids of the topics whose offsets were kept because the group reads them."""
+def apply_group_offsets(state: CoordinatorParts, payload: bytes) -> list[int] | None:
+    """Apply a command. A deletion returns the ids of the topics that it skipped because the group reads them."""
     try:
         command = _DECODER.decode(payload[1:])
     except msgspec.DecodeError as error:
@@ -103,14 +112,14 @@ def apply_group_offsets(state: CoordinatorState, payload: bytes) -> list[int]:
     for commit in commits:
         state.positions.store(commit)
     state.positions.expire(command.log_time_ms, lambda name: _is_in_use(state, name))
-    return []
+    return None
 
 
-def _is_in_use(state: CoordinatorState, group: str) -> bool:
+def _is_in_use(state: CoordinatorParts, group: str) -> bool:
     return state.groups.group(group) is not None or state.classic.has_members(group)
 
 
-def _delete(state: CoordinatorState, command: DeleteGroupOffsets) -> list[int]:
+def _delete(state: CoordinatorParts, command: DeleteGroupOffsets) -> list[int]:
     name = command.group
     group, classic = state.groups.group(name), state.classic.group(name)
     if group is None and classic is None and not state.positions.has(name):
@@ -129,7 +138,7 @@ def _delete(state: CoordinatorState, command: DeleteGroupOffsets) -> list[int]:
     return kept
 
 
-def fetch_group_offsets(state: CoordinatorState, group: str, topic_ids: list[int] | None) -> FetchedOffsets:
+def fetch_group_offsets(state: CoordinatorParts, group: str, topic_ids: list[int] | None) -> FetchedOffsets:
     """Return a group's offsets in some topics, or in all if `topic_ids` is None."""
     store = state.positions
     offsets = [

@@ -10,6 +10,8 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
+from msgspec import msgpack
+
 from node.coordinator.group_coordinator import Coordinator
 from node.partition.actor import Partition
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
@@ -135,6 +137,32 @@ class CoordinatorRpc(BaseRpc, Generic[T]):
     @staticmethod
     def decode_response(fields: list[Any], payload: memoryview) -> T:
         result: T = decode_plain(bytes(payload))
+        return result
+
+
+class TypedRpc(CoordinatorRpc[T]):
+    """Base class for RPCs that send the request and the response as MessagePack payloads."""
+
+    RESULT: ClassVar[Any] = None
+    """The type of the response."""
+
+    def fields(self) -> list[Any]:
+        return []
+
+    def payload(self) -> Sequence[Buffer]:
+        return [msgpack.encode(self)]
+
+    @classmethod
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
+        return msgpack.decode(payload, type=cls)
+
+    @staticmethod
+    def encode_response(result: Any) -> Response:
+        return [], [msgpack.encode(result)]
+
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
+        result: T = msgpack.decode(payload, type=cls.RESULT)
         return result
 
 

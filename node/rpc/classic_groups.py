@@ -2,54 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self, TypeVar
-
-from msgspec import msgpack
+from typing import Any, ClassVar
 
 from cluster.consumer_groups.classic_commands import Assignment, DeleteGroup, Leave, MemberProfile
 from node.coordinator.classic_coordinator import Caller, Joined, Synced
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.group_reports import GroupReport, report_groups
-from node.rpc.base import CoordinatorRpc, linearizable_read
-from replication.peers.channels import Response
+from node.rpc.base import TypedRpc, linearizable_read
 from replication.runtime.actor import Promise
-from replication.runtime.environment import Buffer
 
-T = TypeVar("T")
 SYNC_WAIT_MS = 60_000
 """How long a forwarded sync waits for the leader's assignments before it is sent again."""
 
 
-class _TypedRpc(CoordinatorRpc[T]):
-    """Base class for RPCs that send the request and the response as MessagePack payloads."""
-
-    RESULT: ClassVar[Any] = None
-    """The type of the response."""
-
-    def fields(self) -> list[Any]:
-        return []
-
-    def payload(self) -> Sequence[Buffer]:
-        return [msgpack.encode(self)]
-
-    @classmethod
-    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        return msgpack.decode(payload, type=cls)
-
-    @staticmethod
-    def encode_response(result: Any) -> Response:
-        return [], [msgpack.encode(result)]
-
-    @classmethod
-    def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
-        result: T = msgpack.decode(payload, type=cls.RESULT)
-        return result
-
-
 @dataclass(frozen=True, slots=True)
-class IssueMemberIdRpc(_TypedRpc[None]):
+class IssueMemberIdRpc(TypedRpc[None]):
     KIND: ClassVar[int] = 155
     READ_ONLY: ClassVar[bool] = True
     group: str
@@ -60,7 +28,7 @@ class IssueMemberIdRpc(_TypedRpc[None]):
 
 
 @dataclass(frozen=True, slots=True)
-class JoinClassicRpc(_TypedRpc[Joined]):
+class JoinClassicRpc(TypedRpc[Joined]):
     KIND: ClassVar[int] = 156
     RESULT: ClassVar[Any] = Joined
     group: str
@@ -77,7 +45,7 @@ class JoinClassicRpc(_TypedRpc[Joined]):
 
 
 @dataclass(frozen=True, slots=True)
-class SyncClassicRpc(_TypedRpc[Synced]):
+class SyncClassicRpc(TypedRpc[Synced]):
     KIND: ClassVar[int] = 157
     RESULT: ClassVar[Any] = Synced
     group: str
@@ -93,7 +61,7 @@ class SyncClassicRpc(_TypedRpc[Synced]):
 
 
 @dataclass(frozen=True, slots=True)
-class ClassicHeartbeatRpc(_TypedRpc[None]):
+class ClassicHeartbeatRpc(TypedRpc[None]):
     KIND: ClassVar[int] = 158
     READ_ONLY: ClassVar[bool] = True
     group: str
@@ -104,7 +72,7 @@ class ClassicHeartbeatRpc(_TypedRpc[None]):
 
 
 @dataclass(frozen=True, slots=True)
-class LeaveClassicRpc(_TypedRpc[list[str]]):
+class LeaveClassicRpc(TypedRpc[list[str]]):
     KIND: ClassVar[int] = 159
     RESULT: ClassVar[Any] = list[str]
     group: str
@@ -115,7 +83,7 @@ class LeaveClassicRpc(_TypedRpc[list[str]]):
 
 
 @dataclass(frozen=True, slots=True)
-class DeleteGroupRpc(_TypedRpc[None]):
+class DeleteGroupRpc(TypedRpc[None]):
     """Not idempotent: a retry could delete offsets that were committed after the first attempt."""
 
     KIND: ClassVar[int] = 160
@@ -127,7 +95,7 @@ class DeleteGroupRpc(_TypedRpc[None]):
 
 
 @dataclass(frozen=True, slots=True)
-class ReportGroupsRpc(_TypedRpc[list[GroupReport]]):
+class ReportGroupsRpc(TypedRpc[list[GroupReport]]):
     """Report one group, or all of the coordinator's groups if `group` is empty."""
 
     KIND: ClassVar[int] = 161

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
 from cluster.consumer_groups.assignor import TopicPartition
@@ -22,38 +20,12 @@ from node.coordinator.group_offsets import (
     encode_group_offsets,
     fetch_group_offsets,
 )
-from node.rpc.base import CoordinatorRpc, linearizable_read
-from replication.peers.channels import Response
+from node.rpc.base import TypedRpc, linearizable_read
 from replication.runtime.actor import Promise
-from replication.runtime.environment import Buffer
-
-T = TypeVar("T")
-
-
-class _PackedRpc(CoordinatorRpc[T]):
-    """Base class for RPCs whose request and result are MessagePack payloads."""
-
-    def fields(self) -> list[Any]:
-        return []
-
-    def payload(self) -> Sequence[Buffer]:
-        return [msgpack.encode(self)]
-
-    @classmethod
-    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        return msgpack.decode(payload, type=cls)
-
-    @staticmethod
-    def encode_response(result: Any) -> Response:
-        return [], [msgpack.encode(result)]
-
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> Any:
-        return msgpack.decode(payload)
 
 
 @dataclass(frozen=True, slots=True)
-class CommitGroupOffsetsRpc(_PackedRpc[object]):
+class CommitGroupOffsetsRpc(TypedRpc[None]):
     """Not idempotent: a retry could overwrite a later commit."""
 
     KIND: ClassVar[int] = 165
@@ -64,7 +36,7 @@ class CommitGroupOffsetsRpc(_PackedRpc[object]):
     instance_id: str | None
     offsets: list[GroupOffset]
 
-    def execute(self, coordinator: Coordinator) -> Promise[object]:
+    def execute(self, coordinator: Coordinator) -> Promise[None]:
         now_ms = coordinator.wall_ms()
         commits = encode_commits(self.group, self.offsets, now_ms)
         command = CommitGroupOffsets(self.group, self.member, self.generation, self.instance_id, commits, now_ms)
@@ -72,8 +44,9 @@ class CommitGroupOffsetsRpc(_PackedRpc[object]):
 
 
 @dataclass(frozen=True, slots=True)
-class FetchGroupOffsetsRpc(_PackedRpc[FetchedOffsets]):
+class FetchGroupOffsetsRpc(TypedRpc[FetchedOffsets]):
     KIND: ClassVar[int] = 166
+    RESULT: ClassVar[Any] = FetchedOffsets
     READ_ONLY: ClassVar[bool] = True
     group: str
     topic_ids: list[int] | None
@@ -84,14 +57,11 @@ class FetchGroupOffsetsRpc(_PackedRpc[FetchedOffsets]):
             lambda: fetch_group_offsets(coordinator.state, self.group, self.topic_ids),
         )
 
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> FetchedOffsets:
-        return msgpack.decode(payload, type=FetchedOffsets)
-
 
 @dataclass(frozen=True, slots=True)
-class DeleteGroupOffsetsRpc(_PackedRpc[list[int]]):
+class DeleteGroupOffsetsRpc(TypedRpc[list[int]]):
     KIND: ClassVar[int] = 167
+    RESULT: ClassVar[Any] = list[int]
     IDEMPOTENT: ClassVar[bool] = False
     command: DeleteGroupOffsets
 
@@ -100,8 +70,9 @@ class DeleteGroupOffsetsRpc(_PackedRpc[list[int]]):
 
 
 @dataclass(frozen=True, slots=True)
-class ConsumerHeartbeatRpc(_PackedRpc[MemberStatus]):
+class ConsumerHeartbeatRpc(TypedRpc[MemberStatus]):
     KIND: ClassVar[int] = 168
+    RESULT: ClassVar[Any] = MemberStatus
     heartbeat: Heartbeat
 
     def execute(self, coordinator: Coordinator) -> Promise[MemberStatus]:
@@ -121,10 +92,6 @@ class ConsumerHeartbeatRpc(_PackedRpc[MemberStatus]):
             coordinator.replica.read_index(), lambda: status_if_unchanged(coordinator.state.groups, heartbeat)
         ).then(replicate_change)
         return promise
-
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> MemberStatus:
-        return msgpack.decode(payload, type=MemberStatus)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,10 +114,11 @@ class GroupDescription:
 
 
 @dataclass(frozen=True, slots=True)
-class DescribeConsumerGroupRpc(_PackedRpc[GroupDescription | None]):
+class DescribeConsumerGroupRpc(TypedRpc[GroupDescription | None]):
     """Describe a broker-assigned group. The result is None if it has no members."""
 
     KIND: ClassVar[int] = 169
+    RESULT: ClassVar[Any] = GroupDescription | None
     READ_ONLY: ClassVar[bool] = True
     group: str
 
@@ -160,11 +128,6 @@ class DescribeConsumerGroupRpc(_PackedRpc[GroupDescription | None]):
             return _describe(group) if group is not None else None
 
         return linearizable_read(coordinator.replica.read_index(), read)
-
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> GroupDescription | None:
-        result: GroupDescription | None = msgpack.decode(payload, type=GroupDescription | None)
-        return result
 
 
 def _describe(group: Group) -> GroupDescription:

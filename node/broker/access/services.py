@@ -17,6 +17,7 @@ from node.broker.direct_replies import DirectReplies
 from node.broker.exchange_publisher import ExchangePublisher
 from node.broker.exchanges import ExchangeAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
+from node.broker.kafka_groups import KafkaGroups
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
 from node.broker.queue_admin import QueueAdmin
@@ -49,6 +50,7 @@ class Services(Protocol):
     exchange_publisher: ExchangePublisher
     exchanges: ExchangeAdmin
     groups: ConsumerGroups
+    kafka_groups: KafkaGroups
     offsets: CommittedOffsets
     permissions: PermissionAdmin
     publisher: Publisher

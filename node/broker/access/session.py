@@ -9,6 +9,7 @@ from node.broker.access.declared_queues import SessionDeclaredQueues, SessionRep
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.groups import SessionGroups, SessionOffsets
 from node.broker.access.guard import Guard
+from node.broker.access.kafka_groups import SessionKafkaGroups
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.namespace import Namespace
 from node.broker.access.services import Services
@@ -45,6 +46,7 @@ class BrokerSession:
         self.receiver = SessionReceiver(broker, guard)
         self.offsets = SessionOffsets(broker, guard)
         self.classic_groups = SessionClassicGroups(broker, guard)
+        self.kafka_groups = SessionKafkaGroups(broker, guard)
         self.groups = SessionGroups(broker, guard)
         self.transactions = SessionTransactions(broker, guard)
         self._control = broker.access
