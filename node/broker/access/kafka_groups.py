@@ -103,7 +103,7 @@ class SessionKafkaGroups:
 
 def _compile(regex: str) -> Callable[[str], object]:
     """Compile with RE2, as Kafka does. Its time is linear, so a client's pattern cannot block the node."""
-    import re2  # type: ignore[import-not-found,import-untyped,unused-ignore]  # only regex subscriptions need it
+    import re2  # only regex subscriptions need it
 
     if len(regex) > REGEX_CHARACTERS_MAX:
         raise BadRequest(
