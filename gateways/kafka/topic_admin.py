@@ -105,6 +105,8 @@ async def delete_topics(request: Request) -> Response:
         if (name is None) == (topic_id == NO_UUID):
             raise KafkaError(Code.INVALID_REQUEST, "give either a topic name or a topic id")
         topic = topics.find(topic_id if name is None else name)
+        if topic.kind == "queue":  # test cleanups and reset tools must not destroy another application's backlog
+            raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, f"{topic.name} is a queue; use `plait queue delete`")
         with suppress(NotFound):  # an attempt whose response was lost, or another client, deleted it
             await admin.call(lambda: request.broker.admin.delete(topic.name, topic.topic_id))
         return {"name": topic.name, "topic_id": topics.uuid(topic)}

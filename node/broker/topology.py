@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.leader_lookup import Leader
 from node.broker.requests import spawn_request
 from node.coordinator.registry import coordinator_of
-from node.groups.announcements import Announcements
+from node.groups.announcements import Address, Announcements
 from node.metadata.service import Metadata
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
@@ -16,7 +17,7 @@ from replication.runtime.environment import Tasks
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """The advertised address of one listener of a live node."""
+    """The advertised address of one listener of a node."""
 
     node_id: int
     host: str
@@ -41,11 +42,19 @@ class Topology:
         return spawn_request(self._tasks, "refresh", self._metadata.read_barrier())
 
     def endpoints(self, listener: str) -> list[Endpoint]:
-        """List the live nodes that have a listener, by node id."""
+        """List the live nodes that have a listener, by node id.
+
+        A node without a catalogue leader may be cut off. It also lists unreachable nodes, so clients can leave it.
+        """
+        announcements = self._announcements
+        is_connected = announcements.leader(METADATA_GROUP).node_id != 0
+        return self._endpoints(listener, announcements.address if is_connected else announcements.last_address)
+
+    def _endpoints(self, listener: str, address_of: Callable[[int, str], Address | None]) -> list[Endpoint]:
         return [
             Endpoint(node.node_id, *address, node.rack)
             for node in self._metadata.catalogue.nodes()
-            if (address := self._announcements.address(node.node_id, listener))
+            if (address := address_of(node.node_id, listener))
         ]
 
     def leader(self, group: int, listener: str) -> Leader:
@@ -56,7 +65,7 @@ class Topology:
         leader = self._announcements.leader(group)
         if not leader.node_id or self._announcements.address(leader.node_id, listener):
             return leader
-        endpoints = self.endpoints(listener)
+        endpoints = self._endpoints(listener, self._announcements.address)
         return Leader(endpoints[group % len(endpoints)].node_id if endpoints else 0, leader.term)
 
     def coordinator(self, name: str, listener: str) -> int:

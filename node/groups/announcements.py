@@ -54,6 +54,7 @@ class Announcements(Actor):
         self._catalogue = catalogue
         self._group_of = group_of
         self._addresses: dict[int, dict[str, Address]] = {self.node_id: {}}  # by node, by listener
+        self._current = {self.node_id}  # nodes that have announced since they last went down
         self._led: dict[int, int] = {}  # term by group
         self._leaders = LeaderTable()
         self._outboxes: dict[int, _Outbox] = {}
@@ -68,8 +69,11 @@ class Announcements(Actor):
 
     def address(self, node: int, listener: str) -> Address | None:
         """Return a listener's address, or None if the node is down or has announced no such listener."""
-        known = self._addresses.get(node)
-        return known.get(listener) if known else None
+        return self._addresses[node].get(listener) if node in self._current else None
+
+    def last_address(self, node: int, listener: str) -> Address | None:
+        """Like `address`, but also for a node that is down."""
+        return self._addresses.get(node, {}).get(listener)
 
     def leader(self, group: int) -> Leader:
         """Return a group's leader in the latest known term. Its node id is 0 if it is unknown or down."""
@@ -117,7 +121,7 @@ class Announcements(Actor):
         outbox.due, outbox.in_flight = bool(outbox.groups), True
         addresses = [[name, *address] for name, address in self._addresses[self.node_id].items()]
         leaderships = [[group, self._led[group]] for group in groups if group in self._led]
-        head = [addresses, leaderships, node not in self._addresses]
+        head = [addresses, leaderships, node not in self._current]
         self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
 
     def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:
@@ -132,6 +136,7 @@ class Announcements(Actor):
         match head:
             case [list(addresses), list(leaderships), bool(wants_everything), *_]:
                 self._addresses[node] = {name: (host, port) for name, host, port in addresses}
+                self._current.add(node)
                 for group, term in leaderships:
                     if not self._catalogue.group_is_deleted(group):
                         self._leaders.confirm(group, node, term)
@@ -145,7 +150,7 @@ class Announcements(Actor):
         """Start over with a peer that went down or came up, since it may have restarted with other addresses."""
         self._outboxes.pop(node, None)
         if not up:
-            self._addresses.pop(node, None)
+            self._current.discard(node)
         self._schedule()
 
     def _schedule(self, wait_ms: int = 0) -> None:

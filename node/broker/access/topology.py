@@ -104,7 +104,7 @@ class SessionTopology:
 
     def _if_visible(self, topic: Topic) -> TopicView | None:
         guard = self._guard
-        if topic.internal or not guard.names.has(topic.name) or not guard.may(topic.name, *RIGHTS):
+        if topic.internal or not guard.names.has(topic.name) or not guard.is_granted(topic.name, *RIGHTS):
             return None
         return _view(guard.names.unqualify(topic.name), topic)
 

@@ -105,3 +105,10 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         assert [leader for leader, _ in view(survivor.bootstrap, "sparse")[1]].count(-1) == 2
         controller.start()
         assert [leader for leader, _ in wait_until(lambda: agreed("sparse"))] == [leader for leader, _ in sparse]
+
+        nodes[0].kill()
+        nodes[1].kill()
+        with nodes[2].raw() as raw:  # it cannot tell whether the others are dead or it is cut off
+            wait_until(lambda: describe(raw, "missing").error_code == Code.LEADER_NOT_AVAILABLE)
+            wait_until(lambda: {each.leader_id for each in describe(raw, "full").partitions} == {-1})
+            wait_until(lambda: len(addresses(raw)) == 3)

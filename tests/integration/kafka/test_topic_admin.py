@@ -1,0 +1,140 @@
+"""Topics, partitions and configs through Kafka's admin clients."""
+
+import pytest
+from confluent_kafka import KafkaException, TopicCollection
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+)
+from kafka.admin import KafkaAdminClient
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.configs import ALTER_CONFIGS
+from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
+
+
+@pytest.fixture(scope="module")
+def admin(kafka_process):
+    return AdminClient({"bootstrap.servers": kafka_process.bootstrap, "log_level": 0})
+
+
+def result(futures):
+    (future,) = futures.values()
+    return future.result(30)
+
+
+def error_code(futures):
+    with pytest.raises(KafkaException) as raised:
+        result(futures)
+    return raised.value.args[0].code()
+
+
+def overrides(admin, name):
+    configs = result(admin.describe_configs([ConfigResource("topic", name)]))
+    return {key: each.value for key, each in configs.items() if not each.is_default}
+
+
+def alter(admin, name, operation, key, value=None, **options):
+    entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType[operation])
+    return admin.incremental_alter_configs([ConfigResource("topic", name, incremental_configs=[entry])], **options)
+
+
+def test_create_grow_and_delete(admin, name):
+    result(admin.create_topics([NewTopic(name, 2, 1)], validate_only=True))
+    assert name not in admin.list_topics(timeout=30).topics
+    result(admin.create_topics([NewTopic(name, 2, 1)]))
+    assert error_code(admin.create_topics([NewTopic(name, 2, 1)])) == Code.TOPIC_ALREADY_EXISTS
+    assert error_code(admin.create_partitions([NewPartitions(name, 2)])) == Code.INVALID_PARTITIONS
+    result(admin.create_partitions([NewPartitions(name, 5)], validate_only=True))
+    result(admin.create_partitions([NewPartitions(name, 3, [[1]])]))
+    described = result(admin.describe_topics(TopicCollection([name]), include_authorized_operations=True))
+    assert [each.leader.id for each in described.partitions] == [1, 1, 1]
+    assert len(described.authorized_operations) == 8
+    result(admin.delete_topics([name]))
+    assert error_code(admin.delete_topics([name])) == Code.UNKNOWN_TOPIC_OR_PARTITION
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        ({"num_partitions": 1_025}, Code.INVALID_PARTITIONS),
+        ({"replication_factor": 3}, Code.INVALID_REPLICATION_FACTOR),
+        ({"replica_assignment": [[7]]}, Code.INVALID_REPLICA_ASSIGNMENT),
+        ({"config": {"retention.msec": "1"}}, Code.INVALID_CONFIG),
+        ({"config": {"retention.ms": "soon"}}, Code.INVALID_CONFIG),
+        ({"config": {"cleanup.policy": "shred"}}, Code.INVALID_CONFIG),
+        ({"config": {"remote.storage.enable": "true"}}, Code.INVALID_CONFIG),
+        ({"config": {"max.message.bytes": "2000000000"}}, Code.INVALID_CONFIG),
+    ],
+)
+def test_invalid_topics_are_refused(admin, name, options, code):
+    assert error_code(admin.create_topics([NewTopic(name, **{"num_partitions": 1} | options)])) == code
+    assert name not in admin.list_topics(timeout=30).topics
+
+
+def test_configs_are_the_topics_settings(broker, admin, name):
+    given = {"cleanup.policy": "delete,compact", "retention.ms": "-1", "segment.bytes": "52428800"}
+    result(admin.create_topics([NewTopic(name, 1, config=given)]))
+    assert overrides(admin, name) == given
+    with broker.native() as client:
+        settings = client.describe(name).settings
+        assert (settings["cleanup"], settings["retention_ms"]) == ("compact,delete", None)
+        client.change(name, retention_ms=5_000)
+    assert overrides(admin, name) == given | {"retention.ms": "5000"}
+
+
+def test_altering_configs(admin, raw, name):
+    result(admin.create_topics([NewTopic(name, 1, config={"retention.ms": "60000", "segment.ms": "1000"})]))
+    result(alter(admin, name, "APPEND", "cleanup.policy", "compact"))
+    result(alter(admin, name, "SUBTRACT", "cleanup.policy", "delete"))
+    result(alter(admin, name, "DELETE", "retention.ms"))
+    result(alter(admin, name, "SET", "retention.bytes", "1", validate_only=True))
+    assert error_code(alter(admin, name, "APPEND", "retention.ms", "1")) == Code.INVALID_CONFIG
+    assert overrides(admin, name) == {"cleanup.policy": "compact", "segment.ms": "1000"}
+
+    configs = [{"name": "message.timestamp.type", "value": "LogAppendTime"}]
+    resources = [{"resource_type": kind, "resource_name": name, "configs": configs} for kind in (2, 4)]
+    responses = raw.call(ALTER_CONFIGS, 2, resources=resources).responses
+    assert [each.error_code for each in responses] == [Code.NONE, Code.INVALID_REQUEST]
+    assert overrides(admin, name) == {"message.timestamp.type": "LogAppendTime"}
+
+
+def test_broker_configs_are_read_only(admin):
+    configs = result(admin.describe_configs([ConfigResource("broker", "1")]))
+    assert configs["auto.create.topics.enable"].value == "true"
+    assert all(each.is_read_only for each in configs.values())
+
+
+def test_each_topic_of_a_request_has_its_own_result(raw, name):
+    names = [f"{name}-twice", "a b", name, f"{name}-twice"]
+    topics = [{"name": each, "num_partitions": -1, "replication_factor": -1} for each in names]
+    created = raw.call(CREATE_TOPICS, 7, topics=topics).topics
+    codes = [Code.INVALID_REQUEST, Code.INVALID_TOPIC_EXCEPTION, Code.NONE, Code.INVALID_REQUEST]
+    assert [each.error_code for each in created] == codes
+    by_id = [{"topic_id": created[2].topic_id}]
+    assert [(each.name, each.error_code) for each in raw.call(DELETE_TOPICS, 6, topics=by_id).responses] == [
+        (name, 0)
+    ]
+    assert raw.call(DELETE_TOPICS, 6, topics=by_id).responses[0].error_code == Code.UNKNOWN_TOPIC_ID
+
+
+def test_a_queue_is_not_deleted_as_a_topic(broker, admin, name):
+    with broker.native() as client:
+        client.queue(name)
+        assert error_code(admin.delete_topics([name])) == Code.INVALID_TOPIC_EXCEPTION
+        assert client.describe(name).kind == "queue"
+
+
+def test_kafka_python(broker, name):
+    admin = KafkaAdminClient(bootstrap_servers=broker.bootstrap)
+    try:
+        admin.create_topics({name: {"num_partitions": 2, "replication_factor": 1}})
+        assert len(admin.describe_topics([name])[0]["partitions"]) == 2
+        admin.delete_topics([name])
+        assert name not in admin.list_topics()
+    finally:
+        admin.close()
