@@ -17,16 +17,18 @@ T = TypeVar("T")
 ITEMS_MAX = 10_000
 """Maximum topics or resources in one request."""
 CONCURRENT_ITEMS = 16
-RETRY_S = 0.1
-RETRY_WINDOW_S = 15.0
+NS_PER_MS = 1_000_000
+RETRY_MS = 100
+RETRY_WINDOW_MS = 15_000
 """How long a request retries transient errors. Kafka's admin clients report them instead of retrying."""
 
 
 class AdminRequest:
     def __init__(self, request: Request, timeout_ms: int = 0) -> None:
         self._request = request
-        window_s = min(RETRY_WINDOW_S, timeout_ms / 1_000) if timeout_ms > 0 else RETRY_WINDOW_S
-        self._deadline = trio.current_time() + window_s
+        self._clock = request.session.env.clock
+        window_ms = min(RETRY_WINDOW_MS, timeout_ms) if timeout_ms > 0 else RETRY_WINDOW_MS
+        self._deadline_ns = self._clock.monotonic_ns() + window_ms * NS_PER_MS
 
     async def call(self, operation: Callable[[], Promise[T]]) -> T:
         """Run an idempotent operation of the broker, and retry it while there is no leader."""
@@ -34,9 +36,9 @@ class AdminRequest:
             try:
                 return await operation().wait()
             except PlaitError as error:
-                if not (error.retriable or error.unknown) or trio.current_time() >= self._deadline:
+                if not (error.retriable or error.unknown) or self._clock.monotonic_ns() >= self._deadline_ns:
                     raise
-            await trio.sleep(RETRY_S)
+            await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
 
     async def each(
         self,

@@ -1,10 +1,14 @@
 """Metadata, coordinators, advertised addresses and automatic topic creation."""
 
+import socket
+
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, FIND_COORDINATOR, METADATA
+from plait.config.settings import Settings
+from plait.serve import find_addresses
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaBroker, running
@@ -112,3 +116,15 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
             wait_until(lambda: describe(raw, "missing").error_code == Code.LEADER_NOT_AVAILABLE)
             wait_until(lambda: {each.leader_id for each in describe(raw, "full").partitions} == {-1})
             wait_until(lambda: len(addresses(raw)) == 3)
+
+
+@pytest.mark.parametrize(
+    ("options", "outside", "inside"),
+    [
+        ({"advertise_kafka": "127.0.0.1:9192", "advertise_peer": "node2:4151"}, ("127.0.0.1", 9192), ("node2", 0)),
+        ({}, (socket.gethostname(), 0), (socket.gethostname(), 0)),
+    ],
+)
+def test_wildcard_listeners_advertise_a_reachable_host(options, outside, inside):
+    found = find_addresses(Settings(kafka="0.0.0.0:9092", kafka_internal="0.0.0.0:19092", **options)).kafka
+    assert (found["kafka"][1], found["kafka_internal"][1]) == (outside, inside)
