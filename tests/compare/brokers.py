@@ -33,17 +33,17 @@ class Cluster:
 def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
-    ports = free_ports(4 * nodes)
-    native, peer, http, amqp = ([f"127.0.0.1:{port}" for port in ports[n::4]] for n in range(4))
+    ports = free_ports(5 * nodes)
+    native, peer, http, amqp, kafka = ([f"127.0.0.1:{port}" for port in ports[n::5]] for n in range(5))
     ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
     for n in range(nodes):
         flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
-        flags += ["--amqp", amqp[n]]
+        flags += ["--amqp", amqp[n], "--kafka", kafka[n]]
         if nodes > 1:
             flags += ["--initial", ",".join(peer)]
         processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)
     processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
-    return Cluster(processes, nodes, {"native": ports[0], "amqp": ports[3]}, connect=connect)
+    return Cluster(processes, nodes, {"native": ports[0], "amqp": ports[3], "kafka": ports[4]}, connect=connect)
 
 
 def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
@@ -101,6 +101,7 @@ def kafka(processes: Processes, nodes: int) -> Cluster:
             "controller.quorum.voters": ",".join(f"{m}@127.0.0.1:{port}" for m, port in enumerate(controllers)),
             "log.dirs": processes.folder / f"node-{n}",
             "min.insync.replicas": nodes // 2 + 1,
+            "offsets.topic.replication.factor": nodes,
             "auto.create.topics.enable": "false",
             "log.segment.delete.delay.ms": 0,  # frees the disk before the next workload
         }

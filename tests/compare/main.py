@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 
 from tests.compare import brokers, install, table
@@ -77,11 +78,11 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
         started(partial(brokers.plait, python=python), nodes, Path(folder, "plait")) as (ours, our_startup),
         started(peer.start, nodes, Path(folder, "peer")) as (theirs, their_startup),
     ):
-        if peer.on_jvm and options.jvm_warm_up_s > 0:
+        if peer.warm_up and options.jvm_warm_up_s > 0:
             print(f"warming up the JVM for {options.jvm_warm_up_s:g} s", file=sys.stderr)
             topics = math.ceil(options.jvm_warm_up_s / WARM_UP_TOPIC_S)
-            for _ in range(topics):
-                with running_load(python, theirs, peer.protocol, WORKLOADS[peer.workloads[0]]) as load:
+            for name in islice(cycle(peer.warm_up), topics):
+                with running_load(python, theirs, peer.protocol, WORKLOADS[name]) as load:
                     load.round(options.jvm_warm_up_s / topics)
         rows = []
         for workload in (WORKLOADS[name] for name in peer.workloads if name in options.workloads):

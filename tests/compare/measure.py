@@ -27,6 +27,8 @@ class Result:
     """Per message, summed over all nodes."""
     memory_bytes: float
     """Per node."""
+    cores: float = 0
+    """CPU time per second, summed over all nodes."""
 
 
 class Load:
@@ -49,6 +51,7 @@ class Load:
             reply.get("p99_s"),
             cpu_s / count if count else None,
             brokers.memory_bytes() / self._cluster.nodes,
+            cpu_s / reply["elapsed_s"],
         )
 
     def finish(self) -> None:

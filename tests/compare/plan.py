@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import product
 
 from tests.compare import brokers, install
 from tests.compare.processes import Processes
+
+CODECS = ("none", "lz4")
 
 
 @dataclass(frozen=True)
@@ -14,7 +17,7 @@ class Workload:
     title: str
     kind: str
     """A function in `load/workloads.py`, called with `options`."""
-    options: dict[str, int]
+    options: dict[str, int | str]
     same_client: bool = False
     """Plait is measured through the peer's protocol instead of its own."""
 
@@ -26,7 +29,8 @@ class Peer:
     workloads: tuple[str, ...]
     protocol: str
     """Selects a port of the cluster and a `load/*_client.py` module."""
-    on_jvm: bool = False
+    warm_up: tuple[str, ...] = ()
+    """The workloads that warm up its JVM, in rotation."""
 
 
 def _publish(title: str, connections: int, queues: int) -> Workload:
@@ -43,6 +47,26 @@ def _window(in_flight: int) -> Workload:
     return Workload(f"AMQP, confirm and ack, {in_flight} in flight", "window", options, same_client=True)
 
 
+def _kafka_throughput() -> dict[str, Workload]:
+    workloads = {}
+    for kind, extra in (("produce", {}), ("consume", {"backlog_bytes": 200_000_000})):
+        for (size, label, size_bytes), codec in product((("100", "100 B", 100), ("1k", "1 KB", 1000)), CODECS):
+            options = {"size_bytes": size_bytes, "compression": codec} | extra
+            name = f"kafka-{kind}-{size}-{codec}".removesuffix("-none")
+            title = f"Kafka client, {kind}, {label}, {codec}".removesuffix(", none")
+            workloads[name] = Workload(title, kind, options, same_client=True)
+    return workloads
+
+
+KAFKA_CLIENT = _kafka_throughput() | {
+    "kafka-latency": Workload(
+        "Kafka client, end to end at 10,000/s", "paced", {"size_bytes": 100, "rate": 10_000}, same_client=True
+    ),
+    "kafka-idle": Workload(
+        "Kafka client, polling 1,000 idle partitions", "poll_idle", {"partitions": 1000}, same_client=True
+    ),
+}
+
 WORKLOADS = {
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
@@ -54,6 +78,7 @@ WORKLOADS = {
     "batched-100": Workload("Batched, 100 B", "batched", {"size_bytes": 100}),
     "batched-1k": Workload("Batched, 1 KB", "batched", {"size_bytes": 1000}),
     "amqp-idle": Workload("AMQP, 5,000 idle connections", "idle", {"connections": 5000}, same_client=True),
+    **KAFKA_CLIENT,
 }
 
 PEERS = {
@@ -64,6 +89,10 @@ PEERS = {
         "amqp",
     ),
     "kafka": Peer(
-        f"Kafka {install.KAFKA_VERSION}", brokers.kafka, ("batched-100", "batched-1k"), "kafka", on_jvm=True
+        f"Kafka {install.KAFKA_VERSION}",
+        brokers.kafka,
+        ("batched-100", "batched-1k", *KAFKA_CLIENT),
+        "kafka",
+        warm_up=("batched-100", "kafka-produce-1k-lz4", "kafka-consume-100", "kafka-latency"),
     ),
 }

@@ -27,7 +27,9 @@ def workload_row(title: str, nodes: int, plait: Result, peer: Result) -> str:
         f"**{plait.rate / peer.rate:.2f}**" if plait.rate and peer.rate else "-",
         _pair(plait.p50_s, peer.p50_s, 1e3),
         _pair(plait.p99_s, peer.p99_s, 1e3),
-        _pair(plait.cpu_s, peer.cpu_s, 1e6),
+        _pair(plait.cpu_s, peer.cpu_s, 1e6)
+        if plait.rate
+        else f"{_pair(plait.cores, peer.cores, 100)} % of a core",
         f"{plait.cpu_s / peer.cpu_s:.2f}" if plait.cpu_s and peer.cpu_s else "-",
         _pair(plait.memory_bytes, peer.memory_bytes, 1e-6),
     )

@@ -40,11 +40,25 @@ def test_amqp_workload_runs_on_plait(cluster, name):
     assert min(result.rate, result.cpu_s, result.p50_s) > 0
 
 
-def test_idle_workload_reports_only_memory(cluster):
-    workload = replace(WORKLOADS["amqp-idle"], options={"connections": 100})
-    (result,) = measure(PYTHON, [(cluster, "amqp")], workload, rounds=1, round_s=0.1)
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [("kafka-produce-1k-lz4", {}), ("kafka-consume-100", {"backlog_bytes": 1_000_000}), ("kafka-latency", {})],
+)
+def test_kafka_workload_runs_on_plait(cluster, name, options):
+    workload = replace(WORKLOADS[name], options=WORKLOADS[name].options | options)
+    (result,) = measure(PYTHON, [(cluster, "kafka")], workload, rounds=1, round_s=0.2)
+    assert min(result.rate, result.cpu_s) > 0
+    assert (result.p99_s is not None) == (name == "kafka-latency")
+
+
+@pytest.mark.parametrize(("protocol", "options"), [("amqp", {"connections": 100}), ("kafka", {"partitions": 10})])
+def test_idle_workload_reports_only_memory_and_cpu(cluster, protocol, options):
+    workload = replace(WORKLOADS[f"{protocol}-idle"], options=options)
+    (result,) = measure(PYTHON, [(cluster, protocol)], workload, rounds=1, round_s=0.1)
     assert result.memory_bytes > 0
-    assert table.workload_row("Idle", 3, result, result).startswith("| Idle | 3 | - | - | - | - | - | - | ")
+    row = table.workload_row("Idle", 3, result, result)
+    assert row.startswith("| Idle | 3 | - | - | - | - | ")
+    assert " % of a core | - | " in row
 
 
 def test_cpu_time_includes_grandchildren(tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from time import perf_counter
 
-from confluent_kafka import Producer
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 TIMEOUT_S = 60
@@ -15,38 +15,86 @@ FULL_BUFFER_WAIT_S = 0.002
 
 class Client:
     def __init__(self, stack, port, nodes):
+        self._stack = stack
         self._settings = {"bootstrap.servers": f"127.0.0.1:{port}"}
         self._nodes = nodes
         self._admin = AdminClient(self._settings)
         self._created = []
 
-    async def producer(self, name, partitions):
+    def create(self, name, partitions):
         self._admin.create_topics([NewTopic(name, partitions, self._nodes)])[name].result(TIMEOUT_S)
         self._created.append(name)
-        errors = []
-        settings = {
-            "enable.idempotence": True,
-            "batch.size": BATCH_BYTES,
-            "delivery.report.only.error": True,
-            "on_delivery": lambda error, _: errors.append(error),
-        }
-        producer = Producer(self._settings | settings)
+
+    def writer(self, name, compression="none"):
+        return Writer(name, self._settings | {"compression.type": compression})
+
+    def reader(self, name, partitions, settings):
+        consumer = Consumer(self._settings | {"group.id": name, "enable.auto.commit": False} | settings)
+        self._stack.callback(consumer.close)
+        return Reader(consumer, [TopicPartition(name, n, OFFSET_BEGINNING) for n in range(partitions)])
+
+    async def producer(self, name, partitions):
+        self.create(name, partitions)
+        writer = self.writer(name)
 
         async def produce(body, until_s):
-            count = 0
-            while perf_counter() < until_s:
-                try:
-                    for _ in range(SENDS_PER_CLOCK_READ):
-                        producer.produce(name, body)
-                        count += 1
-                except BufferError:
-                    producer.poll(FULL_BUFFER_WAIT_S)
-            assert producer.flush(TIMEOUT_S) == 0, f"messages were unconfirmed after {TIMEOUT_S} s"
-            assert not errors, errors[0]
-            return count
+            return writer.send_until([body] * SENDS_PER_CLOCK_READ, until_s)
 
         return produce
 
     async def delete_all(self):
         for deleted in self._admin.delete_topics(self._created).values():
             deleted.result(TIMEOUT_S)
+
+
+class Writer:
+    def __init__(self, name, settings):
+        self._name = name
+        self._errors = []
+        reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: self._errors.append(error)}
+        self._producer = Producer(settings | reports | {"enable.idempotence": True, "batch.size": BATCH_BYTES})
+
+    def send(self, bodies):
+        produce, name = self._producer.produce, self._name
+        for body in bodies:
+            while True:
+                try:
+                    produce(name, body)
+                    break
+                except BufferError:
+                    self._producer.poll(FULL_BUFFER_WAIT_S)
+
+    def send_until(self, bodies, until_s):
+        """Send `bodies` repeatedly, and return the number of messages once all are acknowledged."""
+        count = 0
+        while perf_counter() < until_s:
+            self.send(bodies)
+            count += len(bodies)
+        self.flush()
+        return count
+
+    def send_to_each(self, partitions):
+        for partition in range(partitions):
+            self._producer.produce(self._name, b"", partition=partition)
+        self.flush()
+
+    def flush(self):
+        assert self._producer.flush(TIMEOUT_S) == 0, f"messages were unconfirmed after {TIMEOUT_S} s"
+        assert not self._errors, self._errors[0]
+
+
+class Reader:
+    def __init__(self, consumer, partitions):
+        self._consumer, self._partitions = consumer, partitions
+
+    def rewind(self):
+        self._consumer.assign(self._partitions)
+
+    def stop(self):
+        """Stop fetching and drop the prefetched messages."""
+        self._consumer.unassign()
+
+    def read(self, count, timeout_s):
+        messages = self._consumer.consume(count, timeout_s)
+        assert not any(map(Message.error, messages)), [message.error() for message in messages]
+        return messages

@@ -15,6 +15,11 @@ PREFETCH = 20
 TIMESTAMP = struct.Struct("d")
 PARTITIONS = 6
 CONNECTS_AT_ONCE = 50
+DISTINCT_BODIES = 2_000
+READ_AT_ONCE = 1_000
+PACE_S = 0.001
+NO_PAUSES = {"fetch.queue.backoff.ms": 1, "fetch.wait.max.ms": 10}
+"""By default, librdkafka pauses for 1 s when its buffer is full, and a rewind waits for a 500 ms long poll."""
 
 
 async def publish(client, name, *, size_bytes, connections, queues):
@@ -119,3 +124,80 @@ async def batched(client, name, *, size_bytes):
         return await produce(body, until_s), []
 
     return run
+
+
+async def produce(client, name, *, size_bytes, compression):
+    """Like `batched`, for the Kafka client alone, with bodies that compress to about half their size."""
+    client.create(name, PARTITIONS)
+    writer, bodies = client.writer(name, compression), _compressible(size_bytes)
+
+    async def run(until_s):
+        return writer.send_until(bodies, until_s), []
+
+    return run
+
+
+async def consume(client, name, *, size_bytes, compression, backlog_bytes):
+    """One Kafka consumer reads a backlog from its beginning, again and again."""
+    client.create(name, PARTITIONS)
+    writer, bodies = client.writer(name, compression), _compressible(size_bytes)
+    repeats = backlog_bytes // (size_bytes * len(bodies))
+    writer.send(bodies * repeats)
+    writer.flush()
+    reader = client.reader(name, PARTITIONS, NO_PAUSES)
+
+    async def run(until_s):
+        count = 0
+        while not count or perf_counter() < until_s:
+            reader.rewind()
+            end = count + repeats * len(bodies)
+            while count < end and (not count or perf_counter() < until_s):
+                count += len(reader.read(min(READ_AT_ONCE, end - count), 0.1))
+            reader.stop()
+        return count, []
+
+    return run
+
+
+async def paced(client, name, *, size_bytes, rate):
+    """Produce at a fixed rate. Latency runs from when a record is due until the Kafka consumer has it."""
+    client.create(name, PARTITIONS)
+    writer, reader = client.writer(name), client.reader(name, PARTITIONS, {})
+    reader.rewind()
+    padding = os.urandom(size_bytes - TIMESTAMP.size)
+
+    async def run(until_s):
+        started_s, sent, latencies = perf_counter(), 0, []
+        total = int((until_s - started_s) * rate)
+        while len(latencies) < total:
+            due = min(int((perf_counter() - started_s) * rate), total)
+            writer.send(TIMESTAMP.pack(started_s + (n + 1) / rate) + padding for n in range(sent, due))
+            sent = due
+            messages = reader.read(READ_AT_ONCE, 0)
+            now_s = perf_counter()
+            latencies += (now_s - TIMESTAMP.unpack_from(message.value())[0] for message in messages)
+            await asyncio.sleep(PACE_S)
+        writer.flush()
+        return total, latencies
+
+    return run
+
+
+async def poll_idle(client, name, *, partitions):
+    """One Kafka consumer polls empty partitions. It first reads a record from each, to prove that it polls all."""
+    client.create(name, partitions)
+    writer, reader = client.writer(name), client.reader(name, partitions, {})
+    writer.send_to_each(partitions)
+    reader.rewind()
+    while partitions:
+        partitions -= len(reader.read(partitions, 0.1))
+
+    async def run(until_s):
+        assert not reader.read(1, until_s - perf_counter())
+        return 0, []
+
+    return run
+
+
+def _compressible(size_bytes):
+    return [os.urandom(size_bytes // 2).ljust(size_bytes) for _ in range(DISTINCT_BODIES)]
