@@ -1,5 +1,164 @@
-"""Produce."""
+"""Produce. Each batch goes to the broker as received, and every `acks` value waits for a majority."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from functools import partial
+from typing import Any
+
+from cluster.model.topic_settings import stamps_append_time
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.produce import PRODUCE
+from gateways.kafka.sequences import SequenceRuns
+from gateways.kafka.session import Handlers, Request, Response, Session
+from gateways.kafka.topics import Topics
+from node.broker import Published
+from plait.wire.batch import BatchHeader, checksum, read_header
+from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
+from replication.runtime.actor import Promise, rejected
+
+BATCHES_MAX = 10_000
+"""Maximum batches in one request, which bounds the time that it blocks the event loop."""
+TOPIC_IDS_SINCE = 13
+
+
+class _Producer:
+    """The state of a connection that produces."""
+
+    def __init__(self, session: Session) -> None:
+        self.runs = SequenceRuns()
+        self._session = session
+        self._gone = False
+
+    def on_disconnect(self) -> None:
+        """Drop the batches that wait under backpressure, since the client will send them again."""
+        if not self._gone:
+            self._gone = True
+            self._session.broker.publisher.client_gone(self._session.client)
+
+
+class _Produce:
+    """One request, which is answered when all of its batches have a result."""
+
+    def __init__(self, request: Request) -> None:
+        self.response: Promise[Response | None] = Promise()
+        self._request = request
+        self._producer = request.session.state(_Producer)
+        self._topics = request.session.state(Topics)
+        self._responses: list[Response] = []
+        self._pending = 1  # until all batches are submitted
+        self._throttle_ms = 0
+        self._failure = ""
+
+    def start(self) -> None:
+        body = self._request.body
+        for topic in body.topic_data:
+            key = topic.topic_id if self._request.version >= TOPIC_IDS_SINCE else topic.name
+            results: list[Response] = []
+            self._responses.append(
+                {"name": topic.name, "topic_id": topic.topic_id, "partition_responses": results}
+            )
+            for partition in topic.partition_data:
+                results.append(result := {"index": partition.index})
+                self._pending += 1
+                self._submit(key, partition.index, partition.records or b"", result)
+        if body.acks:  # without acks, a client may disconnect as soon as it has sent its last request
+            self.response.when_abandoned(self._producer.on_disconnect)
+        self._count_down()
+
+    def _submit(self, key: str | bytes, partition: int, batch: memoryview | bytes, result: Response) -> None:
+        try:
+            header = self._check(batch)
+        except (KafkaError, PlaitError) as error:
+            promise: Promise[Published] = rejected(error)
+        else:
+            promise = self._producer.runs.submit(
+                (key, partition), header, partial(self._publish, key, partition, batch, result)
+            )
+        if self._request.body.acks:
+            self.response.when_abandoned(promise.abandon)
+        promise.then(partial(self._on_result, batch, result))
+
+    def _check(self, batch: memoryview | bytes) -> BatchHeader:
+        acks = self._request.body.acks
+        if acks not in (-1, 0, 1):
+            raise KafkaError(Code.INVALID_REQUIRED_ACKS, f"acks must be 0, 1 or -1 (all), not {acks}")
+        header = read_header(batch)
+        if header.timestamp_type == "append":
+            raise KafkaError(Code.INVALID_TIMESTAMP, "only the broker may mark a batch as LogAppendTime")
+        return header
+
+    def _publish(
+        self, key: str | bytes, partition: int, batch: memoryview | bytes, result: Response
+    ) -> Promise[Published]:
+        request = self._request
+        try:
+            topic = self._topics.find(key)
+            # Without acks the client cannot retry, so the broker forwards its batch to the leader.
+            if request.body.acks or partition < 0:
+                self._topics.check_leader(topic, partition)
+            wait_ms = max(request.body.timeout_ms, 0)
+            promise = request.broker.publisher.publish(
+                topic.name, partition, batch, request.session.client, wait_ms
+            )
+        except (KafkaError, PlaitError) as error:
+            return rejected(error)
+        if stamps_append_time(topic.settings):
+            promise.then(partial(_report_append_time, result))
+        return promise
+
+    def _on_result(self, batch: memoryview | bytes, result: Response, promise: Promise[Published]) -> None:
+        if promise.error is None:
+            published = promise.result()
+            result["base_offset"] = published.base_offset
+            result["log_start_offset"] = published.start_offset
+            self._throttle_ms = max(self._throttle_ms, published.throttle_ms)
+        else:
+            result["error_code"] = self._code(promise.error, batch)
+            result["error_message"] = self._failure = self._request.message(promise.error)
+        self._count_down()
+
+    def _code(self, error: Exception, batch: memoryview | bytes) -> Code:
+        if isinstance(error, Overloaded):
+            return Code.NOT_ENOUGH_REPLICAS  # every client retries it, and knows that nothing was stored
+        if isinstance(error, BatchInvalid) and _is_corrupt(batch):
+            return Code.CORRUPT_MESSAGE
+        return self._request.code(error)
+
+    def _count_down(self) -> None:
+        self._pending -= 1
+        if self._pending:
+            return
+        session = self._request.session
+        session.throttle(self._throttle_ms)
+        if self._request.body.acks:
+            self.response.resolve({"responses": self._responses, "throttle_time_ms": self._throttle_ms})
+            return
+        if self._failure:  # the only way to tell the client, which then refreshes its metadata
+            session.disconnect(f"a Produce request with acks=0 failed: {self._failure}")
+        self.response.resolve(None)
+
+
+def _report_append_time(result: Response, promise: Promise[Published]) -> None:
+    if promise.value is not None:
+        result["log_append_time_ms"] = promise.value.timestamp_ms
+
+
+def _is_corrupt(batch: memoryview | bytes) -> bool:
+    """Return whether the buffer is one batch whose checksum is wrong."""
+    try:
+        header = read_header(batch)
+    except BatchInvalid:
+        return False
+    return header.size_bytes == len(batch) and header.crc != checksum(batch)
+
+
+def produce(request: Request) -> Promise[Any]:
+    count = sum(len(topic.partition_data) for topic in request.body.topic_data)
+    if count > BATCHES_MAX:
+        raise KafkaError(Code.INVALID_REQUEST, f"it has {count:,} batches, and the limit is {BATCHES_MAX:,}")
+    running = _Produce(request)
+    running.start()
+    return running.response
+
+
+HANDLERS: Handlers = {PRODUCE: produce}

@@ -19,7 +19,7 @@ from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
-from plait.wire.errors import BatchInvalid, NotFound, NotLeader, PlaitError
+from plait.wire.errors import BatchInvalid, NotFound, PlaitError
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
 
@@ -66,39 +66,18 @@ class Publisher:
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
         return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms))
 
-    def publish_local(
-        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int
-    ) -> Promise[Published]:
-        """Like `publish`, but reject with NotLeader if another node is known to lead the partition.
-
-        This is for clients that route to leaders themselves. A batch that arrives during an election, or is in
-        flight when the leader changes, is still forwarded, so the client sees only a delay.
-        """
-        topic = self._metadata.resolve(name)
-        if topic is not None and 0 <= partition < len(topic.groups):
-            leader = self._remote_leader(topic.groups[partition])
-            if leader:
-                message = f"node {leader} leads {topic.name}/{partition}; the batch was not stored: send it there"
-                return rejected(NotLeader(message, leader=leader))
-        return self.publish(name, partition, batch, client, wait_ms)
-
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Return (node id, client address) of the partition's leader, or (0, "") if it is local or unknown."""
         topic = self._metadata.catalogue.topic(name)
-        if topic is None or partition >= len(topic.groups):
+        if topic is None or partition >= len(topic.groups) or self._replicas.leads(topic.groups[partition]):
             return 0, ""
-        leader = self._remote_leader(topic.groups[partition])
-        node = self._metadata.catalogue.node(leader) if leader else None
+        leader = self._rpc.leaders.node(topic.groups[partition])
+        node = self._metadata.catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
         return (leader, node.native) if node is not None and node.native else (0, "")
 
     def client_gone(self, client: str) -> None:
         """Drop the waiting publishes of a closed connection."""
         self._forwarder.client_gone(client)
-
-    def _remote_leader(self, group: int) -> int:
-        """Return the node that leads a Raft group, or 0 if it is this node or unknown."""
-        leader = 0 if self._replicas.leads(group) else self._rpc.leaders.node(group)
-        return 0 if leader == self._metadata.node_id else leader
 
     def _publish(self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int) -> Promise[Published]:
         try:

@@ -68,6 +68,8 @@ class Published:
     """How long the producer should wait before publishing again."""
     duplicate: bool
     """Whether an earlier request from the same producer had already stored the batch."""
+    start_offset: int = 0
+    """A lower bound on the partition's first offset. It is exact for a new batch on the local leader."""
 
 
 @dataclass(slots=True)
@@ -209,7 +211,8 @@ class PublishHandler:
         traffic.size_bytes += len(publish.batch)
         self._mark_leasable(publish)
         self._forget(publish)
-        published = Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, False)
+        start_offset = self._state.start_offset
+        published = Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, False, start_offset)
         publish.promise.resolve(published)
         for retry, duplicate in publish.retries:
             retry.resolve(Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, duplicate))

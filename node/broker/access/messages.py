@@ -36,11 +36,6 @@ class SessionPublisher:
     ) -> Promise[Published]:
         return self._publisher.publish(self._guard.key("write", name), partition, batch, client, wait_ms)
 
-    def publish_local(
-        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int
-    ) -> Promise[Published]:
-        return self._publisher.publish_local(self._guard.key("write", name), partition, batch, client, wait_ms)
-
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Locate a partition after a publish to it. Never raises, since that publish may precede a revocation."""
         return self._publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
