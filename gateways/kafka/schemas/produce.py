@@ -36,7 +36,15 @@ PRODUCE = Api(
                     batch_index int32
                     batch_index_error_message string?
                 error_message string? 8+
+                current_leader {} 10+ tag=0
+                    leader_id int32 =-1
+                    leader_epoch int32 =-1
         throttle_time_ms int32 1+
+        node_endpoints [] 10+ tag=0
+            node_id int32
+            host string
+            port int32
+            rack string?
     """,
 )
 

@@ -26,7 +26,7 @@ def native(broker):
 
 
 def read(topic, count):
-    with topic.read(start="earliest") as reader:
+    with topic.read() as reader:
         return list(islice(reader, count))
 
 
@@ -70,7 +70,7 @@ def test_librdkafka_produces_with_each_codec(broker, native, name, codec):
     topic = native.topic(name)
     settings = {"compression.type": codec, "enable.idempotence": codec == "lz4", "batch.num.messages": 20}
     assert send_all(broker.bootstrap, name, VALUES, settings) == list(range(len(VALUES)))
-    assert [record.body for record in read(topic, len(VALUES))] == VALUES
+    assert [record.value for record in read(topic, len(VALUES))] == VALUES
 
 
 def test_kafka_python_produces_keys_headers_and_timestamps(broker, native, name):
@@ -80,7 +80,7 @@ def test_kafka_python_produces_keys_headers_and_timestamps(broker, native, name)
     producer.close()
     assert (sent.offset, sent.timestamp) == (0, 1_234)
     (record,) = read(topic, 1)
-    assert (record.key, record.body, record.timestamp_ms) == (b"key", b"body", 1_234)
+    assert (record.key, record.value, record.timestamp_ms) == (b"key", b"body", 1_234)
 
 
 def test_aiokafka_publishes_to_a_queue(broker, native, name):
@@ -93,7 +93,7 @@ def test_aiokafka_publishes_to_a_queue(broker, native, name):
     queue = native.queue(name)
     asyncio.run(send())
     with queue.consume() as consumer:
-        assert next(consumer).body == b"job"
+        assert next(consumer).value == b"job"
 
 
 @pytest.mark.parametrize("version", PRODUCE.versions[:-1])
@@ -108,7 +108,7 @@ def test_batches_without_acks_are_stored_after_the_client_has_left(broker, nativ
     with broker.raw() as raw:
         for value in VALUES:
             raw.send(PRODUCE, 9, **request(name, encode_batch([value], 1), acks=0))
-    assert [record.body for record in read(topic, len(VALUES))] == VALUES
+    assert [record.value for record in read(topic, len(VALUES))] == VALUES
 
 
 def test_acks_0_gets_no_response_and_an_error_closes_the_connection(raw, native, name):
@@ -205,7 +205,7 @@ def test_an_idempotent_producer_stores_each_record_once_through_a_leader_kill(cl
     settings = {"enable.idempotence": True, "batch.num.messages": 2}
     assert send_all(cluster.bootstrap, name, values, settings, kill_midway) == list(range(len(values)))
     with cluster.native() as client:
-        assert [record.body for record in read(client.topic(name), len(values))] == values
+        assert [record.value for record in read(client.topic(name), len(values))] == values
 
 
 @pytest.mark.verify
@@ -227,5 +227,5 @@ def test_only_the_leader_takes_acknowledged_batches(cluster, name):
         for node in cluster.nodes:
             with node.raw() as raw:
                 raw.send(PRODUCE, 9, **request(name, encode_batch([b"unacknowledged"], 1), acks=0))
-        with topic.read(start="earliest") as reader:
-            assert len(list(islice((each for each in reader if each.body == b"unacknowledged"), 3))) == 3
+        with topic.read() as reader:
+            assert len(list(islice((each for each in reader if each.value == b"unacknowledged"), 3))) == 3

@@ -21,7 +21,7 @@ KIO_KINDS = {"error_code": "int16", "timedelta_i32": "int32", "timedelta_i64": "
 
 
 def messages(api):
-    for version in api.versions:
+    for version in api.versions[3 if api.name == "Produce" else 0 :]:  # Kafka 4 only advertises Produce 0 to 2
         yield version, api.request, load_request_schema(api.key, version)
         yield version, api.response, load_response_schema(api.key, version)
 
