@@ -1,5 +1,107 @@
-"""Fetch."""
+"""Fetch. The broker creates no fetch sessions, so every request lists all its partitions."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.fetch import FETCH
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import Topics
+from node.broker import Fetched, FetchOptions, PartitionFetch
+from plait.wire import Buffer
+from plait.wire.batch import BatchBuilder, checksum, read_header
+from plait.wire.errors import PlaitError
+from plait.wire.header import CONTROL, CRC_START, START, TRANSACTIONAL, assigned
+
+FIRST_VERSION_WITH_IDS = 13
+
+
+async def fetch(request: Request) -> Response:
+    body = request.body
+    if body.session_epoch not in (0, -1):
+        raise KafkaError(Code.FETCH_SESSION_ID_NOT_FOUND)
+    options = FetchOptions(body.min_bytes, body.max_bytes, body.max_wait_ms, reads_uncommitted(body))
+    topics, seen = request.session.state(Topics), set[tuple[int, int]]()
+    by_topic = [
+        _resolve(topics, each.topic_id if request.version >= FIRST_VERSION_WITH_IDS else each.topic, each, seen)
+        for each in body.topics
+    ]
+    await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
+    aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
+    return {
+        "responses": [
+            {
+                "topic": topic.topic,
+                "topic_id": topic.topic_id,
+                "partitions": [_response(request, each, aborted) for each in fetches],
+            }
+            for topic, fetches in zip(body.topics, by_topic, strict=True)
+        ]
+    }
+
+
+def reads_uncommitted(body: Any) -> bool:
+    if body.isolation_level not in (0, 1):
+        raise KafkaError(Code.INVALID_REQUEST, f"isolation level is 0 or 1, not {body.isolation_level}")
+    return not body.isolation_level
+
+
+def _resolve(topics: Topics, key: str | bytes, wanted: Any, seen: set[tuple[int, int]]) -> list[PartitionFetch]:
+    """Return a topic's fetches, leaving out those that the request repeats."""
+    try:
+        topic = topics.find(key)
+    except (KafkaError, PlaitError) as error:
+        return [PartitionFetch("", each.partition, 0, 0, error) for each in wanted.partitions]
+    fetches = []
+    for each in wanted.partitions:
+        if (identity := (topic.topic_id, each.partition)) in seen:
+            continue
+        seen.add(identity)
+        fetches.append(PartitionFetch(topic.name, each.partition, each.fetch_offset, each.partition_max_bytes))
+        try:
+            topics.check_leader(topic, each.partition, each.current_leader_epoch)
+        except (KafkaError, PlaitError) as error:
+            fetches[-1].result = error.with_traceback(None)
+    return fetches
+
+
+def _response(request: Request, wanted: PartitionFetch, aborted: tuple[()] | None) -> Response:
+    result = wanted.result
+    if not isinstance(result, Fetched):
+        assert result is not None, "fetch_many gives every partition a result"
+        return {"partition_index": wanted.partition, "error_code": request.code(result), "records": b""}
+    return {
+        "partition_index": wanted.partition,
+        "high_watermark": result.high_watermark,
+        "last_stable_offset": result.end_offset,
+        "log_start_offset": result.start_offset,
+        "aborted_transactions": aborted,
+        "records": _records(result) if result.next_offset > wanted.offset else b"",
+    }
+
+
+def _records(fetched: Fetched) -> list[Buffer]:
+    """Return the batches, and a control batch in place of aborted or compacted records at their end.
+
+    A client learns its next offset only from batches. Without one, it would fetch the same offset forever.
+    """
+    batches, last_offset = list(fetched.batches), fetched.next_offset - 1
+    if not batches or read_header(batches[-1]).last_offset < last_offset:
+        batches += assigned(_CONTROL_BATCH, last_offset, leader_epoch=-1)
+    return batches
+
+
+def _control_batch() -> bytes:
+    """Build a commit marker of no producer, which clients skip."""
+    builder = BatchBuilder()
+    builder.append(value=bytes(6), key=b"\0\0\0\1", timestamp_ms=-1)
+    batch = bytearray(builder.build())
+    batch[CRC_START + 1] |= CONTROL | TRANSACTIONAL
+    START.pack_into(batch, 0, *START.unpack_from(batch)[:4], checksum(batch))
+    return bytes(batch)
+
+
+_CONTROL_BATCH = _control_batch()
+
+HANDLERS: Handlers = {FETCH: fetch}

@@ -1,5 +1,117 @@
 """ListOffsets, OffsetForLeaderEpoch and DeleteRecords."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.fetch import reads_uncommitted
+from gateways.kafka.schemas.list_offsets import DELETE_RECORDS, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import Topics
+from plait.wire.errors import PlaitError, SettingInvalid
+
+_SPECIAL_TIMESTAMPS = {
+    -1: ("end", 0),
+    -2: ("start", 0),
+    -3: ("max_timestamp", 7),
+    -4: ("start", 8),  # the earliest local offset
+    -5: (None, 9),  # -5 and -6 ask about tiered storage, which holds nothing
+    -6: (None, 11),
+}
+"""The lookup for each negative timestamp, and the first version that has it."""
+PARTITIONS_AT_ONCE = 64
+"""Maximum partitions that one request works on concurrently."""
+
+Serve = Callable[[str, int, Any, int], Awaitable[Response]]
+"""Serves one partition, given the topic's name, the partition's number, its request and its leader epoch."""
+
+
+async def list_offsets(request: Request) -> Response:
+    uncommitted = reads_uncommitted(request.body)
+
+    async def serve(name: str, partition: int, wanted: Any, epoch: int) -> Response:
+        at, since = (wanted.timestamp, 0)
+        if at < 0:
+            at, since = _SPECIAL_TIMESTAMPS.get(at, (None, request.version + 1))
+        if request.version < since:
+            raise KafkaError(Code.UNSUPPORTED_VERSION)
+        if at is None:
+            return {}
+        located = await request.broker.logs.locate(name, partition, at, uncommitted).wait()
+        if at in ("start", "end"):
+            # Clients compare positions by epoch first, so an epoch must never be higher than its record's.
+            return {"offset": located.offset, "leader_epoch": epoch if at == "end" and uncommitted else -1}
+        if (match := located.match) is None:
+            return {}
+        return {"offset": located.offset, "timestamp": match.timestamp_ms, "leader_epoch": match.leader_epoch}
+
+    return await _each_partition(request, "name", "partition_index", serve)
+
+
+async def offset_for_leader_epoch(request: Request) -> Response:
+    """Report that every epoch ends at the high watermark: what a client has read is never truncated."""
+
+    async def serve(name: str, partition: int, wanted: Any, epoch: int) -> Response:
+        located = await request.broker.logs.locate(name, partition, "end", uncommitted=True).wait()
+        is_known = 0 <= wanted.leader_epoch <= epoch
+        return {"leader_epoch": wanted.leader_epoch, "end_offset": located.offset} if is_known else {}
+
+    return await _each_partition(request, "topic", "partition", serve)
+
+
+async def delete_records(request: Request) -> Response:
+    async def serve(name: str, partition: int, wanted: Any, _: int) -> Response:
+        before = None if wanted.offset == -1 else wanted.offset
+        try:
+            return {"low_watermark": await request.broker.logs.delete_records(name, partition, before).wait()}
+        except SettingInvalid as error:
+            raise KafkaError(Code.POLICY_VIOLATION, error.message) from None
+
+    return await _each_partition(request, "name", "partition_index", serve)
+
+
+async def _each_partition(request: Request, name_field: str, number_field: str, serve: Serve) -> Response:
+    """Serve the partitions of a request, each with its own result or error code."""
+    topics = request.session.state(Topics)
+    responses, work, seen = [], [], set()
+    for wanted in request.body.topics:
+        name = getattr(wanted, name_field)
+        results = [{number_field: getattr(each, number_field)} for each in wanted.partitions]
+        responses.append({name_field: name, "partitions": results})
+        try:
+            topic = await topics.find_current(name)
+        except (KafkaError, PlaitError) as error:
+            for result in results:
+                result["error_code"] = request.code(error)
+            continue
+        for each, result in zip(wanted.partitions, results, strict=True):
+            if (identity := (topic.topic_id, result[number_field])) in seen:
+                result["error_code"] = Code.INVALID_REQUEST
+            else:
+                seen.add(identity)
+                work.append((topic, each, result))
+
+    async def worker() -> None:
+        while work:
+            topic, each, result = work.pop()
+            try:
+                epoch = topics.check_leader(topic, result[number_field], getattr(each, "current_leader_epoch", -1))
+                result.update(await serve(topic.name, result[number_field], each, epoch))
+            except (KafkaError, PlaitError) as error:
+                result["error_code"] = request.code(error)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(work), PARTITIONS_AT_ONCE)):
+            nursery.start_soon(worker)
+    return {"topics": responses}
+
+
+HANDLERS: Handlers = {
+    LIST_OFFSETS: list_offsets,
+    OFFSET_FOR_LEADER_EPOCH: offset_for_leader_epoch,
+    DELETE_RECORDS: delete_records,
+}

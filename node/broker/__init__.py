@@ -36,6 +36,7 @@ from node.broker.results import (
     TraceEvent,
     TransactionInfo,
 )
+from node.broker.topic_logs import FetchOptions, PartitionFetch
 from node.broker.transactions import TransactionKey
 from node.coordinator.seek_watchers import Position
 from node.delivery.subscription import Settled
@@ -61,6 +62,7 @@ __all__ = [
     "ConsumerOptions",
     "Decision",
     "ExchangeInfo",
+    "FetchOptions",
     "Fetched",
     "Grant",
     "GroupAssignment",
@@ -73,6 +75,7 @@ __all__ = [
     "Located",
     "MessageTrace",
     "NodeStatus",
+    "PartitionFetch",
     "PartitionInfo",
     "PeekPage",
     "PeekQuery",

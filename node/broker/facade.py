@@ -30,6 +30,7 @@ from node.broker.receiver import Receiver
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
+from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
@@ -95,6 +96,7 @@ class Broker:
         self.exchanges = ExchangeAdmin(metadata, tasks, forwarder.peers, exclusives)
         self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, limits)
         self.reader = Reader(metadata, resolver, rpc)
+        self.logs = TopicLogs(metadata, resolver, rpc, tasks, replicas)
         self.consumers = ConsumerService(
             metadata, resolver, rpc, tasks, consumer_router, attachments, self.subscriptions, exclusives
         )

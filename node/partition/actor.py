@@ -236,7 +236,7 @@ class Partition(Actor):
 
     def apply(self, entries: Iterable[Entry]) -> None:
         """Apply committed entries, then complete the requests that were waiting for them."""
-        before = self.state.last_stable_offset
+        before = self.state.last_stable_offset, self.state.next_offset
         leader = self.leader
         completed: list[tuple[Waiter, Any]] = []
         for entry in entries:
@@ -246,12 +246,13 @@ class Partition(Actor):
                 completed.extend(leader.proposals.pop_applied(entry, results))
         if self.state.discards.unreported:
             self.report_discards()
+        has_new_records = (self.state.last_stable_offset, self.state.next_offset) != before
         if leader is not None:
             leader.proposals.notify(completed)
             if self.failure is None:
-                leader.after_apply(self.state.last_stable_offset > before)
+                leader.after_apply(has_new_records)
                 return
-        if self.state.last_stable_offset > before:
+        if has_new_records:
             self.fetches.wake()
         if self.retention.release_pending and self.alarm_ns is None and not self.stopped:
             now_ns = self._context.clock.monotonic_ns()

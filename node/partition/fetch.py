@@ -1,23 +1,21 @@
 """Reads from a topic partition: long-poll fetches, follower reads and offset lookup by timestamp.
 
-Fetches return only committed records below the last stable offset, and omit aborted transactions.
+Fetches return only records that Raft has committed. Unless they ask for uncommitted transactions, they stop at the
+last stable offset and omit aborted transactions.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass, field, replace
 
-import trio
-
-from node.records.decompress import decode_in_thread, decode_inline
+from node.partition.timestamp_search import Match, TimestampSearch
 from node.records.entries import batch_of
 from node.records.rewrite import strip_entry
 from node.state.machine import PartitionState
-from plait.wire.batch import iterate, read_header
-from plait.wire.errors import BatchInvalid, LimitReached, OffsetOutOfRange, PlaitError
+from plait.wire.batch import read_header
+from plait.wire.errors import LimitReached, OffsetOutOfRange, PlaitError
 from replication.machine.interface import Entry
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer, Tasks
@@ -27,13 +25,9 @@ WAITING_FETCHES = 20_000
 """Maximum long-poll fetches waiting at one partition."""
 FETCH_BYTES_MAX = 8 << 20
 """Maximum bytes that one fetch returns, unless its first batch alone is larger."""
-SCAN_BYTES = 1 << 20
-"""Bytes read per step of an offset lookup by timestamp."""
 STRIP_BYTES = 1 << 20
 """Maximum bytes that one fetch reads from the compacted part of a log."""
 THREAD_QUEUE = "readers"
-NOT_FOUND = -1
-"""Search result for a batch with no record at or after the timestamp."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +39,18 @@ class Fetched:
     """The last stable offset: one past the last readable record."""
     next_offset: int
     batches: Sequence[Buffer]
+    high_watermark: int = -1
+    """One past the last stored record, including open transactions. FetchRpc does not carry it."""
+
+    def within(self, max_bytes: int, offset: int, keep_first: bool) -> Fetched:
+        """Return this result of a fetch from `offset` without the batches that exceed `max_bytes`."""
+        if sum(map(len, self.batches)) > max_bytes:
+            for count, batch in enumerate(self.batches):
+                max_bytes -= len(batch)
+                if max_bytes < 0 and (count or not keep_first):
+                    next_offset = max(offset, read_header(batch).base_offset)
+                    return replace(self, next_offset=next_offset, batches=self.batches[:count])
+        return self
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +60,8 @@ class Located:
     offset: int
     start: int
     end: int
+    match: Match | None = None
+    """The record that a search by timestamp found. FindOffsetRpc does not carry it."""
 
 
 @dataclass(slots=True)
@@ -67,14 +75,22 @@ class Fetch:
     nearest: bool = False
     """Whether a follower may serve the fetch."""
     promise: Promise[Fetched] = field(default_factory=Promise)
+    uncommitted: bool = False
+    """Whether to include records of open and aborted transactions."""
 
 
 @dataclass(slots=True)
 class Locate:
-    """An offset lookup. `at` is "start", "end", or a timestamp (ms) for the first record at or after it."""
+    """An offset lookup.
+
+    `at` is "start", "end", "max_timestamp", or a timestamp (ms) for the first record at or after it. A search that
+    finds no record gives the end.
+    """
 
     at: str | int
     promise: Promise[Located] = field(default_factory=Promise)
+    uncommitted: bool = False
+    """Whether the end is the high watermark instead of the last stable offset."""
 
 
 class FetchHandler:
@@ -85,26 +101,40 @@ class FetchHandler:
         self._tasks = tasks
         self._waiting: list[tuple[int, int, Fetch]] = []  # heap by (deadline_ns, number)
         self._number = 0
+        self.watchers: dict[Callable[[], None], None] = {}
+        """Called when an end offset advances and when the replica stops leading. None may change this dict."""
+
+    def end_offset(self, uncommitted: bool) -> int:
+        """Return the exclusive end of what a reader may see."""
+        return self._state.next_offset if uncommitted else self._state.last_stable_offset
+
+    def empty_result(self, offset: int) -> Fetched:
+        state = self._state
+        return Fetched(state.start_offset, state.last_stable_offset, offset, [], state.next_offset)
+
+    def _notify_watchers(self) -> None:
+        for watcher in self.watchers:
+            watcher()
 
     def can_skip_read_index(self, request: Fetch) -> bool:
         """Return whether a fetch is safe without a leadership check.
 
         Even a deposed leader may return committed records or wait. Reporting that there are none needs ReadIndex.
         """
-        state = self._state
-        if request.offset == state.last_stable_offset:
+        end = self.end_offset(request.uncommitted)
+        if request.offset == end:
             return request.wait_ms > 0
-        return state.start_offset <= request.offset < state.last_stable_offset
+        return self._state.start_offset <= request.offset < end
 
     def fetch(self, request: Fetch, now_ns: int) -> None:
         """Serve a fetch, or hold it until records arrive or it times out."""
         state, offset = self._state, request.offset
         if not state.start_offset <= offset <= state.next_offset:
             request.promise.reject(self._out_of_range(offset))
-        elif offset < state.last_stable_offset:
-            self._serve(request)
+        elif offset < self.end_offset(request.uncommitted):
+            self.serve(request)
         elif request.wait_ms <= 0:
-            request.promise.resolve(self._fetched(offset, []))
+            request.promise.resolve(self.empty_result(offset))
         elif not self._has_capacity():
             request.promise.reject(
                 LimitReached(
@@ -121,10 +151,11 @@ class FetchHandler:
         for deadline_ns, number, request in waiting:
             if request.promise.abandoned:
                 continue
-            if request.offset < self._state.last_stable_offset:
-                self._serve(request)
+            if request.offset < self.end_offset(request.uncommitted):
+                self.serve(request)
             else:
                 heapq.heappush(self._waiting, (deadline_ns, number, request))
+        self._notify_watchers()
 
     def pop_expired(self, now_ns: int) -> list[Fetch]:
         """Remove and return the fetches whose wait has ended. The caller must pass each to `time_out`."""
@@ -137,10 +168,10 @@ class FetchHandler:
 
     def time_out(self, request: Fetch) -> None:
         """Complete an expired fetch, with no records unless some have just arrived."""
-        if request.offset < self._state.last_stable_offset:
-            self._serve(request)
+        if request.offset < self.end_offset(request.uncommitted):
+            self.serve(request)
         else:
-            request.promise.resolve(self._fetched(request.offset, []))
+            request.promise.resolve(self.empty_result(request.offset))
 
     @property
     def next_deadline_ns(self) -> int | None:
@@ -151,17 +182,18 @@ class FetchHandler:
         waiting, self._waiting = self._waiting, []
         for _, _, request in waiting:
             request.promise.reject(error)
+        self._notify_watchers()
 
     def locate(self, request: Locate) -> None:
         """Serve an offset lookup. A search by timestamp runs in a background task."""
-        start, end = self._state.start_offset, self._state.last_stable_offset
+        start, end = self._state.start_offset, self.end_offset(request.uncommitted)
         if request.at == "start":
             request.promise.resolve(Located(start, start, end))
         elif request.at == "end":
             request.promise.resolve(Located(end, start, end))
         else:
-            assert isinstance(request.at, int), "parsed by the gateway"
-            self._tasks.spawn(f"{self._name}/locate", self._search, request.at, request.promise)
+            assert isinstance(request.at, int) or request.at == "max_timestamp", "parsed by the gateway"
+            self._tasks.spawn(f"{self._name}/locate", self._search, request)
 
     def _has_capacity(self) -> bool:
         """Return whether another fetch may wait, dropping abandoned fetches if the limit is reached."""
@@ -170,18 +202,20 @@ class FetchHandler:
             heapq.heapify(self._waiting)
         return len(self._waiting) < WAITING_FETCHES
 
-    def _serve(self, request: Fetch) -> None:
+    def serve(self, request: Fetch) -> None:
+        """Read from an offset that is in range and below the reader's end offset."""
         if not request.max_bytes:
-            request.promise.resolve(self._fetched(request.offset, []))
+            request.promise.resolve(self.empty_result(request.offset))
             return
         max_bytes = min(request.max_bytes, FETCH_BYTES_MAX)
         compacted = request.offset < self._state.compaction.end
         entries = None if compacted else self._log.cached_from_offset(request.offset, max_bytes)
+        end = self.end_offset(request.uncommitted)
         if entries is None:
             # Fix the end offset now: an uncommitted entry may be overwritten during the read.
-            self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, self._state.last_stable_offset)
+            self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, end)
         else:
-            request.promise.resolve(self._fetched(request.offset, entries))
+            request.promise.resolve(self._fetched(request, entries, end))
 
     async def _read(self, request: Fetch, max_bytes: int, committed: int) -> None:
         compacted = request.offset < self._state.compaction.end
@@ -197,7 +231,7 @@ class FetchHandler:
         if request.offset < self._state.start_offset:  # trimmed during the read, so entries may be missing
             request.promise.reject(self._out_of_range(request.offset))
         else:
-            request.promise.resolve(self._fetched(request.offset, entries, committed))
+            request.promise.resolve(self._fetched(request, entries, committed))
 
     async def _strip_compacted(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Strip records that compaction has removed but the log files may still contain."""
@@ -206,25 +240,26 @@ class FetchHandler:
         )
         return await self._tasks.offload(THREAD_QUEUE, lambda: [strip_entry(entry, kept) for entry in entries])
 
-    def _fetched(self, offset: int, entries: Sequence[Entry], committed: int | None = None) -> Fetched:
-        state = self._state
-        end = state.last_stable_offset
+    def _fetched(self, request: Fetch, entries: Sequence[Entry], committed: int) -> Fetched:
+        state, offset = self._state, request.offset
+        may_be_removed = state.transactions.aborted or offset < state.compaction.end
         batches: list[Buffer] = []
         for entry in entries:
-            if entry.base_offset + entry.record_count > (end if committed is None else committed):
+            if entry.base_offset + entry.record_count > committed:
                 break  # uncommitted, or beyond the start of an open transaction
-            if entry.payload and not self._is_removed(entry):  # an empty payload was compacted away
+            # An empty payload was compacted away.
+            if entry.payload and not (may_be_removed and self._is_removed(entry, request.uncommitted)):
                 batches.append(batch_of(entry.payload))
             offset = entry.base_offset + entry.record_count
-        return Fetched(state.start_offset, end, offset, batches)
+        return Fetched(state.start_offset, state.last_stable_offset, offset, batches, state.next_offset)
 
-    def _is_removed(self, entry: Entry) -> bool:
+    def _is_removed(self, entry: Entry, uncommitted: bool) -> bool:
         """Return whether a batch was aborted or completely compacted away.
 
         Both are checked because compacting an aborted batch also removes it from the aborted set.
         """
         first, compacted = entry.base_offset, self._state.compaction
-        if first in self._state.transactions.aborted:
+        if not uncommitted and first in self._state.transactions.aborted:
             return True
         return first < compacted.end and not compacted.kept(first, first + entry.record_count - 1)
 
@@ -237,54 +272,16 @@ class FetchHandler:
             end=end,
         )
 
-    async def _search(self, timestamp_ms: int, promise: Promise[Located]) -> None:
-        """Find the first record at or after a timestamp, scanning forward from the sparse time index."""
+    async def _search(self, request: Locate) -> None:
+        search, end = TimestampSearch(self._state, self._log, self._tasks), self.end_offset(request.uncommitted)
         try:
-            offset = await self._first_at(timestamp_ms)
+            match = await (search.first_at(request.at, end) if isinstance(request.at, int) else search.latest(end))
         except PlaitError as error:
-            promise.reject(error)
+            request.promise.reject(error)
             return
-        promise.resolve(Located(offset, self._state.start_offset, self._state.last_stable_offset))
-
-    async def _first_at(self, timestamp_ms: int) -> int:
-        offset = max(self._state.time_index.before_timestamp(timestamp_ms), self._state.start_offset)
-        end = self._state.last_stable_offset
-        while offset < end:
-            entries = self._log.cached_from_offset(offset, SCAN_BYTES)
-            if entries is None:
-                entries = await self._log.read_from_offset(offset, SCAN_BYTES)
-            for entry in entries:
-                if entry.base_offset + entry.record_count > end:
-                    return end
-                batch = batch_of(entry.payload)
-                if read_header(batch).max_timestamp_ms >= timestamp_ms:
-                    found = await self._first_in(batch, timestamp_ms)
-                    if found != NOT_FOUND:
-                        # A malformed record may claim an offset outside its batch.
-                        return min(max(found, offset), entry.base_offset + entry.record_count - 1)
-                offset = entry.base_offset + entry.record_count
-            if not entries:
-                return end
-            await trio.lowlevel.checkpoint()
-        return end
-
-    async def _first_in(self, batch: Buffer, timestamp_ms: int) -> int:
-        """Return the offset of the batch's first record at or after a timestamp, or NOT_FOUND.
-
-        The maximum timestamp in a compressed batch's header is not validated, so there may be no such record.
-        """
-        work, header = partial(_first_record_at, batch, timestamp_ms), read_header(batch)
-        found = decode_inline(work, header.count)
-        try:
-            return found if found is not None else await decode_in_thread(self._tasks, work)
-        except BatchInvalid:  # stored without being decoded; leave the error to the consumer
-            return header.base_offset
-
-
-def _first_record_at(batch: Buffer, timestamp_ms: int, max_bytes: int) -> int:
-    """Search one batch by timestamp. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
-    records = iterate(batch, max_bytes)
-    return next((record.offset for record in records if record.timestamp_ms >= timestamp_ms), NOT_FOUND)
+        state = self._state
+        offset = max(state.start_offset, end if match is None else match.offset)
+        request.promise.resolve(Located(offset, state.start_offset, self.end_offset(request.uncommitted), match))
 
 
 class FollowerReadGate:

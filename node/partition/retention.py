@@ -73,7 +73,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
     """
     start_offset = state.retention_point(topic.settings, log_time_ms)
-    commands: list[list[Any]] = [[Command.TRIM, offset] for offset in _trim_steps(state, start_offset)]
+    commands: list[list[Any]] = [[Command.TRIM, offset] for offset in trim_steps(state, start_offset)]
     lost = state.retention_point(topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items() if commands else ():
         first = subscribed.outbox.first_offset(lost)
@@ -86,7 +86,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     return commands
 
 
-def _trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
+def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
     """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
     offset, runs = state.start_offset, max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
     for _ in range(TRIMS_MAX):

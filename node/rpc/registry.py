@@ -2,12 +2,25 @@
 
 from typing import Any
 
-from node.rpc import browse, classic_groups, groups, kafka_groups, partition, queues, receive, transactions
+from node.rpc import (
+    browse,
+    classic_groups,
+    groups,
+    kafka_groups,
+    partition,
+    queues,
+    receive,
+    topic_logs,
+    transactions,
+)
 from node.rpc.base import Rpc
 
 _TYPES: tuple[type[Rpc[Any]], ...] = (
     partition.FetchRpc,
     partition.FindOffsetRpc,
+    topic_logs.IsolatedFetchRpc,
+    topic_logs.IsolatedLocateRpc,
+    topic_logs.TrimRpc,
     partition.DescribeRpc,
     partition.SettleLeasesRpc,
     partition.ReleaseLeasesRpc,

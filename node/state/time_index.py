@@ -55,6 +55,15 @@ class TimeIndex:
         """The estimated size of the log from `start_offset` to its end."""
         return self._bytes[-1] - self._bytes_before(self.start_offset)
 
+    @property
+    def max_timestamp_ms(self) -> int:
+        """The highest record timestamp ever indexed. That record may have been removed since."""
+        return self._timestamps[-1]
+
+    def bytes_between(self, first: int, end: int) -> int:
+        """Estimate the stored size of the records from `first` to the exclusive `end`."""
+        return self._bytes_before(end) - self._bytes_before(first)
+
     def add(self, offset: int, count: int, size_bytes: int, log_time_ms: int, max_timestamp_ms: int) -> None:
         """Index a batch of `count` records stored at `offset`, which must be at least `next_offset`."""
         self._offsets.append(offset + count)

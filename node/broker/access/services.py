@@ -24,6 +24,7 @@ from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.receiver import Receiver
 from node.broker.subscriptions import TopicSubscriptions
+from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
@@ -51,6 +52,7 @@ class Services(Protocol):
     exchanges: ExchangeAdmin
     groups: ConsumerGroups
     kafka_groups: KafkaGroups
+    logs: TopicLogs
     offsets: CommittedOffsets
     permissions: PermissionAdmin
     publisher: Publisher

@@ -13,6 +13,7 @@ from node.broker.access.kafka_groups import SessionKafkaGroups
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.namespace import Namespace
 from node.broker.access.services import Services
+from node.broker.access.topic_logs import SessionLogs
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
 from node.broker.access.topology import SessionTopology
 from node.broker.access.transactions import SessionTransactions
@@ -42,6 +43,7 @@ class BrokerSession:
         self.publisher = SessionPublisher(broker, guard)
         self.exchanges = SessionExchanges(broker, guard)
         self.reader = SessionReader(broker, guard)
+        self.logs = SessionLogs(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)
         self.receiver = SessionReceiver(broker, guard)
         self.offsets = SessionOffsets(broker, guard)

@@ -1,0 +1,212 @@
+"""A topic's partitions as logs: fetches of many partitions, both isolation levels, and deletion of records.
+
+A fetch has one timer and one byte budget. It costs an idle local partition no mailbox message and no Raft round:
+an empty result claims nothing, and a deposed leader ends the wait when it steps down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.topic_settings import TopicSettings
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.metadata.service import Metadata
+from node.partition.actor import Partition
+from node.partition.fetch import Fetch, Fetched, Located
+from node.replicas import Replicas
+from node.routing.rpc_client import RpcClient
+from node.rpc.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
+from plait.wire.errors import PlaitError, SettingInvalid
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
+
+FETCH_MANY_BYTES_MAX = 16 << 20
+"""Maximum bytes that a fetch of many partitions returns, unless its first batch alone is larger."""
+FETCH_MANY_WAIT_MS_MAX = 300_000
+
+
+@dataclass(slots=True)
+class PartitionFetch:
+    """One partition of a fetch. `TopicLogs.fetch_many` fills in `result`, unless it already holds an error."""
+
+    name: str
+    partition: int
+    offset: int
+    max_bytes: int
+    result: Fetched | Exception | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FetchOptions:
+    min_bytes: int
+    """Wait until about this many bytes are available. Any record at another node's leader is enough."""
+    max_bytes: int
+    wait_ms: int
+    uncommitted: bool
+    """Whether to include records of open and aborted transactions."""
+
+
+_Local = list[tuple[PartitionFetch, Partition]]
+_Remote = list[tuple[PartitionFetch, int]]
+"""Fetches with the Raft group whose leader they are forwarded to."""
+
+
+class TopicLogs:
+    """Fetches, locates and deletes the records of topic partitions (`Broker.logs`)."""
+
+    def __init__(
+        self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks, replicas: Replicas
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._rpc = rpc
+        self._tasks = tasks
+        self._replicas = replicas
+
+    async def fetch_many(self, fetches: Sequence[PartitionFetch], options: FetchOptions) -> None:
+        """Wait for `min_bytes`, an error or the timeout. Then read in order, the local partitions first."""
+        local: _Local = []
+        remote: _Remote = []
+        for fetch in fetches:
+            if fetch.result is not None:
+                continue
+            try:
+                group = self._resolver.raft_group(fetch.name, fetch.partition, "topic")
+                replica = self._replicas.partition_of(group)
+                if replica is not None and replica.failure is None:
+                    local.append((fetch, replica))
+                else:
+                    self._check_features()
+                    remote.append((fetch, group))
+            except PlaitError as error:
+                fetch.result = error.with_traceback(None)
+        if fetches and len(local) + len(remote) == len(fetches) and min(options.wait_ms, options.min_bytes) > 0:
+            await self._wait(local, remote, options)
+        budget = _Budget(min(options.max_bytes, FETCH_MANY_BYTES_MAX))
+        await self._read_local(local, budget, options.uncommitted)
+        if remote:
+            await self._read_remote(remote, budget, options.uncommitted)
+
+    def locate(self, name: str, partition: int, at: str | int, uncommitted: bool) -> Promise[Located]:
+        """Look up an offset (see `Locate`). Raises PlaitError."""
+        self._check_features()
+        group = self._resolver.raft_group(name, partition, "topic")
+        return self._rpc.call(group, IsolatedLocateRpc(at, uncommitted))
+
+    def delete_records(self, name: str, partition: int, before: int | None) -> Promise[int]:
+        """Delete the records below an offset, or all for None, and return the new start offset. Raises PlaitError.
+
+        Like retention, it stops at an open transaction and at a dead letter that has not been moved yet.
+        """
+        self._check_features()
+        group, settings = self._resolver.raft_group(name, partition, "topic"), self._resolver.find(name).settings
+        if isinstance(settings, TopicSettings) and settings.cleanup == "compact":
+            raise SettingInvalid(f"{name} is only compacted; nothing was deleted: change its cleanup policy first")
+        return spawn_request(self._tasks, "delete_records", self._delete_records(group, before))
+
+    async def _delete_records(self, group: int, before: int | None) -> int:
+        if before is None:
+            before = (await self._rpc.call(group, IsolatedLocateRpc("end", uncommitted=True)).wait()).offset
+        previous = -1
+        while previous < (start := await self._rpc.call(group, TrimRpc(before)).wait()) < before:
+            previous = start
+        return int(start)
+
+    def _check_features(self) -> None:
+        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+
+    async def _wait(self, local: _Local, remote: _Remote, options: FetchOptions) -> None:
+        """Return once `min_bytes` are available, a partition has an error to report, or the wait has ended."""
+        available, missing, ready = [0] * len(local), options.min_bytes, trio.Event()
+
+        def check(at: int) -> None:
+            nonlocal missing
+            fetch, replica = local[at]
+            state = replica.state
+            if replica.failure is not None or not state.start_offset <= fetch.offset <= state.next_offset:
+                missing = 0
+            elif fetch.offset < (end := replica.fetches.end_offset(options.uncommitted)):
+                size = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
+                missing -= size - available[at]
+                available[at] = size
+            if missing <= 0:
+                ready.set()
+
+        for at in range(len(local)):
+            check(at)
+            if missing <= 0:
+                return
+        wait_ms = min(options.wait_ms, FETCH_MANY_WAIT_MS_MAX)
+        polls = [
+            self._rpc.call(group, IsolatedFetchRpc(fetch.offset, 0, wait_ms, options.uncommitted))
+            for fetch, group in remote
+        ]
+        for poll in polls:
+            poll.then(lambda _: ready.set())
+        watchers = [(replica.fetches.watchers, partial(check, at)) for at, (_, replica) in enumerate(local)]
+        for registered, watcher in watchers:
+            registered[watcher] = None
+        try:
+            with trio.move_on_after(wait_ms / 1_000):
+                await ready.wait()
+        finally:
+            for registered, watcher in watchers:
+                del registered[watcher]
+            for poll in polls:
+                poll.abandon()
+
+    async def _read_local(self, local: _Local, budget: _Budget, uncommitted: bool) -> None:
+        for fetch, replica in local:
+            offset, state, handler = fetch.offset, replica.state, replica.fetches
+            if replica.failure is not None:
+                fetch.result = replica.refusal()
+            elif not state.start_offset <= offset <= state.next_offset:
+                request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
+                replica.when_confirmed(request, partial(handler.fetch, request, 0))  # the client resets its offset
+                await budget.take(fetch, request.promise)
+            elif offset < handler.end_offset(uncommitted):
+                request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
+                handler.serve(request)
+                await budget.take(fetch, request.promise)
+            else:
+                fetch.result = handler.empty_result(offset)
+
+    async def _read_remote(self, remote: _Remote, budget: _Budget, uncommitted: bool) -> None:
+        share = max(1, budget.left_bytes // len(remote))
+        reads = [
+            self._rpc.call(group, IsolatedFetchRpc(fetch.offset, min(share, budget.limit(fetch)), 0, uncommitted))
+            for fetch, group in remote
+        ]
+        for (fetch, _), read in zip(remote, reads, strict=True):
+            await budget.take(fetch, read)
+
+
+class _Budget:
+    """The byte limits of one fetch. Only its first batch may exceed them, so that the reader always progresses."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self.left_bytes = max_bytes
+        self._is_empty = True
+
+    def limit(self, fetch: PartitionFetch) -> int:
+        return max(min(fetch.max_bytes, self.left_bytes), int(self._is_empty))
+
+    async def take(self, fetch: PartitionFetch, read: Promise[Fetched]) -> None:
+        """Store as much of a read as fits, or its error, in `fetch`."""
+        try:
+            fetched = await read.wait()
+        except PlaitError as error:
+            fetch.result = error.with_traceback(None)
+            return
+        limit = self.limit(fetch)
+        fetch.result = fitted = fetched.within(limit, fetch.offset, keep_first=self._is_empty)
+        self._is_empty = self._is_empty and not fitted.batches
+        if fitted is not fetched and limit >= self.left_bytes:
+            self.left_bytes = 0  # reading the other partitions would most likely be wasted
+        self.left_bytes -= sum(map(len, fitted.batches))

@@ -1,0 +1,109 @@
+"""Finds records by timestamp, scanning the log forward from the sparse time index."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from node.records.decompress import decode_in_thread, decode_inline
+from node.records.entries import batch_of
+from node.state.machine import PartitionState
+from plait.wire.batch import iterate, read_header
+from plait.wire.errors import BatchInvalid
+from replication.machine.interface import Entry, Range
+from replication.runtime.environment import Buffer, Tasks
+from replication.storage.log import GroupLog
+from replication.storage.ranges import overlaps
+
+SCAN_BYTES = 1 << 20
+"""Bytes read per step of a search."""
+
+
+class Match(NamedTuple):
+    offset: int
+    timestamp_ms: int
+    leader_epoch: int
+
+
+class TimestampSearch:
+    """Searches the records below an exclusive `end` offset. Its methods raise the log's read errors."""
+
+    def __init__(self, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
+        self._state = state
+        self._log = log
+        self._tasks = tasks
+
+    async def first_at(self, timestamp_ms: int, end: int) -> Match | None:
+        """Find the first record at or after a timestamp."""
+        offset = self._state.time_index.before_timestamp(timestamp_ms)
+        while entries := await self._read(offset, end):
+            for entry in entries:
+                if matches := await self._matches(entry, timestamp_ms):
+                    return matches[0]
+            offset = entries[-1].base_offset + entries[-1].record_count
+        return None
+
+    async def latest(self, end: int) -> Match | None:
+        """Find the first record with the highest timestamp."""
+        best = await self.first_at(self._state.time_index.max_timestamp_ms, end)
+        if best is not None:
+            return best
+        offset = 0  # the index still counts a record that was removed, so it is of no help
+        while entries := await self._read(offset, end):
+            for entry in reversed(entries):  # usually the last batch wins, and the others need no decoding
+                matches = await self._matches(entry, -1 if best is None else best.timestamp_ms)
+                best = max([*matches, best] if best else matches, key=_recency, default=None)
+            offset = entries[-1].base_offset + entries[-1].record_count
+        return best
+
+    async def _read(self, offset: int, end: int) -> list[Entry]:
+        await trio.lowlevel.checkpoint()
+        offset = max(offset, self._state.start_offset)
+        if offset >= end:
+            return []
+        entries = self._log.cached_from_offset(offset, SCAN_BYTES)
+        if entries is None:
+            entries = await self._log.read_from_offset(offset, SCAN_BYTES)
+        return [entry for entry in entries if entry.base_offset + entry.record_count <= end]
+
+    async def _matches(self, entry: Entry, timestamp_ms: int) -> list[Match]:
+        """Return the entry's first and latest remaining records at or after a timestamp, or an empty list.
+
+        The maximum timestamp in a compressed batch's header is not validated, so it may promise too much.
+        """
+        if not entry.payload:  # compacted away
+            return []
+        batch = batch_of(entry.payload)
+        header = read_header(batch)
+        first, last = max(entry.base_offset, self._state.start_offset), entry.base_offset + entry.record_count - 1
+        if header.max_timestamp_ms < timestamp_ms or first > last:
+            return []
+        kept = self._state.compaction.kept(first, last)
+        work = partial(_first_and_latest, batch, timestamp_ms, kept)
+        found = decode_inline(work, header.count)
+        try:
+            return found if found is not None else await decode_in_thread(self._tasks, work)
+        except BatchInvalid:  # stored without being decoded; leave the error to the consumer
+            return [Match(first, header.max_timestamp_ms, header.leader_epoch)]
+
+
+def _first_and_latest(batch: Buffer, timestamp_ms: int, kept: Sequence[Range], max_bytes: int) -> list[Match]:
+    """Search one batch. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
+    header = read_header(batch)
+    matches = []
+    for record in iterate(batch, max_bytes):
+        if record.timestamp_ms >= timestamp_ms:
+            # A malformed record may claim an offset outside its batch.
+            offset = min(max(record.offset, header.base_offset), header.last_offset)
+            if overlaps(kept, offset, offset):
+                matches.append(Match(offset, record.timestamp_ms, header.leader_epoch))
+                timestamp_ms = record.timestamp_ms + 1
+                del matches[1:-1]
+    return matches
+
+
+def _recency(match: Match) -> tuple[int, int]:
+    return match.timestamp_ms, -match.offset
