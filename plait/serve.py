@@ -342,7 +342,9 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 options = KafkaOptions(
                     name, *advertised, settings.kafka_auto_create_topics, settings.kafka_default_partitions
                 )
-                gateways.append(KafkaGateway(tls.for_clients("kafka"), node.broker, *address, limits, options))
+                kafka = KafkaGateway(tls.for_clients("kafka"), node.broker, *address, limits, options)
+                gateways.append(kafka)
+                metrics.sources.append(kafka.put_metrics)
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             for each in gateways:
                 each.siblings = gateways

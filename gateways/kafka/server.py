@@ -6,10 +6,12 @@ from gateways.common.connection import Connection
 from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.listener import Listener
+from gateways.kafka import metrics
 from gateways.kafka.handlers import HANDLERS
 from gateways.kafka.options import KafkaOptions
 from gateways.kafka.session import Session
 from node.broker import Broker
+from node.monitoring.prometheus import Page
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 
@@ -29,6 +31,7 @@ class KafkaGateway(Listener):
         self._env = env
         self._broker = broker
         self._options = options
+        self._requests = metrics.Counters()
         self._routes = {api.key: (api, handler) for api, handler in HANDLERS.items()}
 
     async def start(self) -> tuple[str, int]:
@@ -40,7 +43,12 @@ class KafkaGateway(Listener):
 
     def new_session(self, connection: Connection) -> Session:
         client = f"{self.protocol}/{connection.number}"
-        return Session(self._env, self._broker, self.limits, self._options, client, connection, self._routes)
+        return Session(
+            self._env, self._broker, self.limits, self._options, client, connection, self._routes, self._requests
+        )
+
+    def put_metrics(self, page: Page) -> None:
+        metrics.put(page, self.protocol, self._requests)
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         """Return nothing, because a Kafka broker only ever answers requests."""

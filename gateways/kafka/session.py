@@ -24,6 +24,7 @@ from gateways.kafka.frames import (
     decode_request,
     encode_response,
 )
+from gateways.kafka.metrics import Counters
 from gateways.kafka.options import KafkaOptions
 from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
@@ -113,6 +114,7 @@ class Session:
         client: str,
         driver: Driver,
         routes: Routes,
+        counters: Counters,
     ) -> None:
         self.env = env
         self.node = node
@@ -130,6 +132,7 @@ class Session:
         """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
         high, low = listener_limits.outbox_bytes_high, listener_limits.outbox_bytes_low
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
+        self._counters = counters
         self._splitter = FrameSplitter(limits.REQUEST_BYTES_MAX)
         self._frames: deque[memoryview] = deque()
         self._running: deque[Request] = deque()
@@ -164,7 +167,7 @@ class Session:
                 raise Malformed(f"more than {limits.LOGIN_BYTES_MAX} bytes came before the login")
             self._splitter.split(bytes(data), frames)
         except Malformed as error:
-            self.disconnect(str(error))
+            self._refuse(error)
             return
         self._held_bytes += sum(len(frames[-1 - index]) for index in range(len(frames) - waiting))
         self.proceed()
@@ -184,7 +187,7 @@ class Session:
                 if not frames or self._finishing or self.write_buffer.full or not self._start(frames[0]):
                     break
         except Malformed as error:
-            self.disconnect(str(error))
+            self._refuse(error)
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
             self.driver.on_internal_error(error)
             self.disconnect()
@@ -261,6 +264,10 @@ class Session:
             self.close()
             self.driver.session_closing()
 
+    def _refuse(self, error: Malformed) -> None:
+        self._counters.invalid_requests += 1
+        self.disconnect(str(error))
+
     def _start(self, frame: memoryview) -> bool:
         """Start the first waiting request, unless it must wait for the running ones. Raises Malformed."""
         if self.bare_tokens:
@@ -301,6 +308,7 @@ class Session:
     def _call(self, handler: Handler, request: Request) -> None:
         self._frames.popleft()
         self._running.append(request)
+        self._counters.requests[request.api.name] += 1
         try:
             result = handler(request)
         except Exception as error:  # `_fail` logs a bug

@@ -1,5 +1,6 @@
 """Version negotiation, framing and bad input."""
 
+import re
 import struct
 
 import pytest
@@ -7,6 +8,8 @@ import pytest
 from gateways.kafka.errors import Code
 from gateways.kafka.handlers import HANDLERS
 from gateways.kafka.schemas.api_versions import API_VERSIONS
+from tests.integration.amqp.broker import wait_until
+from tests.integration.brokers import page
 from tests.integration.kafka.raw import encode_request
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1.0"}
@@ -51,3 +54,11 @@ def test_bad_input_closes_only_its_connection(broker, raw, data, reason):
 def test_many_requests_in_one_write_are_answered_in_order(raw):
     raw.socket.sendall(b"".join(encode_request(API_VERSIONS, 0, {}, number) for number in range(3000)))
     assert [int.from_bytes(raw.receive_frame()[:4]) for _ in range(3000)] == list(range(3000))
+
+
+def test_requests_are_counted(broker, raw):
+    raw.call(API_VERSIONS, 0)
+    raw.socket.sendall(bytes(4))
+    series = 'kafka_requests_total{protocol="kafka",api="ApiVersions"}', 'invalid_requests_total{protocol="kafka"}'
+    url = f"http://{broker.ready['http']}/metrics"
+    wait_until(lambda: all(re.search(re.escape(each) + " [1-9]", page(url)[1]) for each in series))

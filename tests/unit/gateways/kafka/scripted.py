@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from gateways.common.limits import ListenerLimits
+from gateways.kafka.metrics import Counters
 from gateways.kafka.options import KafkaOptions
 from gateways.kafka.session import Session
 from replication.runtime.actor import Promise
@@ -17,7 +18,9 @@ class Scripted:
         node.auth.new_login.return_value.required = login_required
         node.session.return_value.names = SimpleNamespace(error=lambda error: error)
         routes = {api.key: (api, self._handle) for api in apis}
-        self.session = Session(Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes)
+        self.session = Session(
+            Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes, Counters()
+        )
 
     def _handle(self, request):
         self.started.append((request, promise := Promise()))
