@@ -250,6 +250,9 @@ class Session:
 
     def open(self) -> None:
         """Start or replace the broker session, for the principal of `login`."""
+        if self.closing:  # the client left before the task of its login began
+            self.login.close()
+            return
         broker = self.node.session(self.login.principal, "")
         if self.established:
             self.broker.close()
