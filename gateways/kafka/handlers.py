@@ -14,6 +14,7 @@ from gateways.kafka import (
     producer_ids,
     sasl,
     topic_admin,
+    transaction_admin,
     transactions,
 )
 from gateways.kafka.session import Handlers
@@ -32,5 +33,6 @@ HANDLERS: Handlers = {
     **producer_ids.HANDLERS,
     **sasl.HANDLERS,
     **topic_admin.HANDLERS,
+    **transaction_admin.HANDLERS,
     **transactions.HANDLERS,
 }

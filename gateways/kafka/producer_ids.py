@@ -5,13 +5,14 @@ from __future__ import annotations
 from gateways.kafka.errors import Code, Scope
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID
 from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.transactions import init_transactional_producer
 from plait.wire.errors import PlaitError
 
 
 async def init_producer_id(request: Request) -> Response:
     """Give an idempotent producer a new id. As in Kafka, it also gets one when it asks for a higher epoch."""
     if request.body.transactional_id is not None:
-        return {"error_code": Code.UNSUPPORTED_VERSION}
+        return await init_transactional_producer(request)
     try:
         producer_id, epoch = await request.broker.publisher.new_producer().wait()
     except PlaitError as error:

@@ -1,5 +1,156 @@
-"""Transactions."""
+"""The requests of transactional producers, in transaction protocol V1."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Awaitable
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.schemas.transactions import (
+    ADD_OFFSETS_TO_TXN,
+    ADD_PARTITIONS_TO_TXN,
+    END_TXN,
+    TXN_OFFSET_COMMIT,
+)
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import Topics
+from node.broker import ProducerEpoch, TopicView, TransactionKey
+from node.broker.kafka_groups import METADATA_BYTES_MAX, GroupOffset
+from node.broker.transactional_producers import Committer
+from plait.wire import errors
+
+_FENCED_SINCE = {22: 4, 24: 2, 25: 2, 26: 2}
+"""By API key, the first version that knows PRODUCER_FENCED."""
+_MEMBER_CODES = {"unknown_member": Code.UNKNOWN_MEMBER_ID, "fenced_instance": Code.FENCED_INSTANCE_ID}
+
+
+async def init_transactional_producer(request: Request) -> Response:
+    body = request.body
+    held = ProducerEpoch(body.producer_id, body.producer_epoch)
+    try:
+        if (held.producer_id < 0) != (held.epoch < 0):
+            raise KafkaError(Code.INVALID_REQUEST)
+        given = await request.broker.producers.init(body.transactional_id, body.transaction_timeout_ms, held)
+    except (errors.PlaitError, KafkaError) as error:
+        return {"error_code": _code(request, error), "producer_id": -1, "producer_epoch": -1}
+    return {"producer_id": given.producer_id, "producer_epoch": given.epoch}
+
+
+async def add_partitions_to_txn(request: Request) -> Response:
+    """Add all partitions or none."""
+    body = request.body
+    key = TransactionKey(
+        body.v3_and_below_transactional_id, body.v3_and_below_producer_id, body.v3_and_below_producer_epoch
+    )
+    codes: dict[tuple[str, int], Code] = {}
+    for topic in body.v3_and_below_topics:
+        found = await _find(request, topic.name, "write")
+        codes.update({(topic.name, number): _partition_code(found, number) for number in topic.partitions})
+    if any(codes.values()):
+        code = Code.OPERATION_NOT_ATTEMPTED
+    else:
+        code = await _outcome(request, request.broker.producers.add_partitions(key, list(codes)))
+    return {
+        "results_by_topic_v3_and_below": [
+            {
+                "name": topic.name,
+                "results_by_partition": [
+                    {"partition_index": number, "partition_error_code": codes[topic.name, number] or code}
+                    for number in topic.partitions
+                ],
+            }
+            for topic in body.v3_and_below_topics
+        ]
+    }
+
+
+async def add_offsets_to_txn(request: Request) -> Response:
+    body = request.body
+    return {"error_code": await _outcome(request, request.broker.producers.add_group(_key(body), body.group_id))}
+
+
+async def end_txn(request: Request) -> Response:
+    body = request.body
+    return {"error_code": await _outcome(request, request.broker.producers.end(_key(body), body.committed))}
+
+
+async def txn_offset_commit(request: Request) -> Response:
+    body, offsets = request.body, []
+    topics: list[Response] = []
+    accepted: list[Response] = []
+    for topic in body.topics:
+        found, rows = await _find(request, topic.name, "read"), []
+        for each in topic.partitions:
+            number, metadata = each.partition_index, each.committed_metadata or ""
+            code = _partition_code(found, number)
+            if not code and len(metadata.encode()) > METADATA_BYTES_MAX:
+                code = Code.OFFSET_METADATA_TOO_LARGE
+            rows.append({"partition_index": number, "error_code": code})
+            if not code and not isinstance(found, Code):
+                accepted.append(rows[-1])
+                offsets.append(
+                    GroupOffset(
+                        found.topic_id, number, each.committed_offset, each.committed_leader_epoch, metadata
+                    )
+                )
+        topics.append({"name": topic.name, "partitions": rows})
+    committer = Committer(body.group_id, body.member_id, body.generation_id, body.group_instance_id or "")
+    code = await _outcome(request, request.broker.producers.commit(_key(body), committer, offsets))
+    for row in accepted:
+        row["error_code"] = code
+    return {"topics": topics}
+
+
+def _key(body: Any) -> TransactionKey:
+    return TransactionKey(body.transactional_id, body.producer_id, body.producer_epoch)
+
+
+async def _find(request: Request, name: str, right: str) -> TopicView | Code:
+    try:
+        topic = await request.session.state(Topics).find_current(name)
+    except (errors.PlaitError, KafkaError) as error:
+        code = request.code(error, Scope.TOPIC)
+        return Code.COORDINATOR_NOT_AVAILABLE if code == Code.LEADER_NOT_AVAILABLE else code
+    if right not in request.broker.topology.rights(name):
+        return Code.TOPIC_AUTHORIZATION_FAILED
+    return Code.INVALID_TOPIC_EXCEPTION if right == "read" and topic.kind != "topic" else topic
+
+
+def _partition_code(found: TopicView | Code, number: int) -> Code:
+    if isinstance(found, Code):
+        return found
+    return Code.NONE if 0 <= number < found.partitions else Code.UNKNOWN_TOPIC_OR_PARTITION
+
+
+async def _outcome(request: Request, work: Awaitable[None]) -> Code:
+    try:
+        await work
+    except errors.PlaitError as error:
+        return _code(request, error)
+    return Code.NONE
+
+
+def _code(request: Request, error: Exception) -> Code:
+    api = request.api
+    match error:
+        case errors.ProducerFenced() if api.key in _FENCED_SINCE and request.version >= _FENCED_SINCE[api.key]:
+            return Code.PRODUCER_FENCED
+        case errors.NotFound() if "producer_id" in error.details:
+            return Code.INVALID_PRODUCER_ID_MAPPING
+        case errors.SettingInvalid():
+            return Code.INVALID_TRANSACTION_TIMEOUT
+        case errors.StaleGeneration():
+            return _MEMBER_CODES.get(error.details.get("reason", ""), Code.ILLEGAL_GENERATION)
+        case errors.Overloaded() if api is not TXN_OFFSET_COMMIT:
+            return Code.CONCURRENT_TRANSACTIONS
+        case errors.TransactionAborted() if api in (ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN):
+            return Code.CONCURRENT_TRANSACTIONS  # aborted while it was being opened; the retry learns why
+    return request.code(error, Scope.TRANSACTION)
+
+
+HANDLERS: Handlers = {
+    ADD_PARTITIONS_TO_TXN: add_partitions_to_txn,
+    ADD_OFFSETS_TO_TXN: add_offsets_to_txn,
+    END_TXN: end_txn,
+    TXN_OFFSET_COMMIT: txn_offset_commit,
+}

@@ -32,6 +32,7 @@ from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
+from node.broker.transactional_producers import TransactionalProducers
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
 from node.metadata.service import Metadata
@@ -106,6 +107,7 @@ class Broker:
         self.kafka_groups = KafkaGroups(metadata, rpc, tasks)
         self.groups = ConsumerGroups(metadata, resolver, rpc, tasks)
         self.transactions = BrokerTransactions(metadata, resolver, rpc, tasks)
+        self.producers = TransactionalProducers(metadata, resolver, replicas, self.transactions)
 
     def session(self, principal: Principal, namespace: str, *, qualified_names: bool = False) -> BrokerSession:
         """Open a client's session. Raises NameInvalid.

@@ -143,17 +143,21 @@ class BrokerTransactions:
         def begin(until_ms: int) -> Rpc[Any]:
             return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, key.producer_id, key.epoch, until_ms])
 
-        await self._open_in_groups(key, groups, begin)
+        await self._join_and_open(key, groups, begin)
 
-    async def _open_in_groups(
+    async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]
     ) -> None:
-        """Register Raft `groups` as participants, and send each `begin(deadline_ms)` to open the transaction.
+        await self.open_in_groups(key, groups, begin, await self._join_groups(key, groups))
+
+    async def open_in_groups(
+        self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]], until_ms: int
+    ) -> None:
+        """Send `begin(deadline_ms)` to each of the registered participants `groups`, to open the transaction.
 
         If clock skew makes a group reject the deadline as past, confirm with the coordinator that the transaction
         is still open, then retry with a deadline based on that group's clock.
         """
-        until_ms = await self._join_groups(key, groups)
         ahead: dict[int, int] = {}
         for group, pending in [(group, self._rpc.call(group, begin(until_ms))) for group in groups]:
             try:
@@ -207,7 +211,7 @@ class BrokerTransactions:
                 *transaction, subscription, member, generation, topic.topic_id, positions, seek_epoch
             )
 
-        await self._open_in_groups(key, [self._coordinator(subscription)], stage)
+        await self._join_and_open(key, [self._coordinator(subscription)], stage)
 
     async def _end(self, key: TransactionKey, committed: bool, reason: str) -> Decision:
         request = EndTransactionRpc(key.name, key.producer_id, key.epoch, committed, reason)

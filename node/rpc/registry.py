@@ -55,6 +55,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     transactions.EndTransactionRpc,
     transactions.DescribeTransactionsRpc,
     transactions.StageOffsetsRpc,
+    transactions.OpenOffsetsRpc,
     transactions.TransactionalCommandRpc,
     transactions.TransactionMarkerRpc,
     receive.ReceiveRpc,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from cluster.transactions.commands import SettleOffsets, StageOffsets, encode_transaction_command
+from cluster.transactions.commands import OpenOffsets, SettleOffsets, StageOffsets, encode_transaction_command
 from cluster.transactions.table import Decision, ProducerEpoch
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.offsets import ANY_SEEK, CommitOffsets, encode_command
@@ -129,6 +129,20 @@ class StageOffsetsRpc(OffsetsRpc):
             self.generation,
             now_ms,
         )
+        return coordinator.replica.submit(encode_transaction_command(command))
+
+
+@dataclass(frozen=True, slots=True)
+class OpenOffsetsRpc(VoidRpc, CoordinatorRpc[None]):
+    """Open a Kafka producer's transaction on a group coordinator."""
+
+    KIND: ClassVar[int] = 175
+    producer_id: int
+    serial: int
+    until_ms: int
+
+    def execute(self, coordinator: Coordinator) -> Promise[None]:
+        command = OpenOffsets(self.producer_id, self.serial, self.until_ms, coordinator.wall_ms())
         return coordinator.replica.submit(encode_transaction_command(command))
 
 

@@ -118,6 +118,9 @@ class ProducerTable:
         """Return a producer's state, which the caller must not modify."""
         return self._producers.get(producer_id)
 
+    def ids(self) -> list[int]:
+        return list(self._producers)
+
     def check(self, producer_id: int, epoch: int, first_sequence: int, count: int) -> New | Duplicate:
         """Classify a batch as new or a duplicate. Raises ProducerFenced or SequenceOutOfOrder."""
         producer = self._producers.get(producer_id)

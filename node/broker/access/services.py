@@ -26,6 +26,7 @@ from node.broker.receiver import Receiver
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
+from node.broker.transactional_producers import TransactionalProducers
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
 from plait.wire.batch import BatchLimits
@@ -55,6 +56,7 @@ class Services(Protocol):
     logs: TopicLogs
     offsets: CommittedOffsets
     permissions: PermissionAdmin
+    producers: TransactionalProducers
     publisher: Publisher
     queues: QueueAdmin
     reader: Reader

@@ -16,6 +16,7 @@ from node.broker.access.services import Services
 from node.broker.access.topic_logs import SessionLogs
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
 from node.broker.access.topology import SessionTopology
+from node.broker.access.transactional_producers import SessionProducers
 from node.broker.access.transactions import SessionTransactions
 
 
@@ -51,6 +52,7 @@ class BrokerSession:
         self.kafka_groups = SessionKafkaGroups(broker, guard)
         self.groups = SessionGroups(broker, guard)
         self.transactions = SessionTransactions(broker, guard)
+        self.producers = SessionProducers(broker, guard)
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
 

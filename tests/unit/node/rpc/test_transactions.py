@@ -16,6 +16,7 @@ from node.rpc.transactions import (
     BeginTransactionRpc,
     DescribeTransactionsRpc,
     EndTransactionRpc,
+    OpenOffsetsRpc,
     StageOffsetsRpc,
     TransactionalCommandRpc,
     TransactionMarkerRpc,
@@ -30,6 +31,7 @@ ASKED: list[tuple[Rpc[Any], Any, Any]] = [
     (StageOffsetsRpc(7, 1, 80_000, "billing", "m", 4, 9, [(0, 5)]), None, None),
     (TransactionalCommandRpc(TAKE), Settled(3, [(4, 9)]), [3, [[4, 9]]]),
     (TransactionalCommandRpc(TAKE), None, None),
+    (OpenOffsetsRpc(7, 1 << 16, 80_000), None, None),
     (TransactionMarkerRpc(7, 1, True, 80_000), None, None),
 ]
 

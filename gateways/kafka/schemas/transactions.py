@@ -1,0 +1,162 @@
+"""Transaction protocol V1 and its administration. Version 5 of EndTxn and TxnOffsetCommit belongs to V2."""
+
+from gateways.kafka.errors import Scope
+from gateways.kafka.schema import Api
+
+_CODE = """
+        throttle_time_ms int32
+        error_code int16
+"""
+
+ADD_PARTITIONS_TO_TXN = Api(
+    24,
+    "AddPartitionsToTxn",
+    "0-3",
+    flexible=3,
+    scope=Scope.TRANSACTION,
+    request="""
+        v3_and_below_transactional_id string
+        v3_and_below_producer_id int64
+        v3_and_below_producer_epoch int16
+        v3_and_below_topics []
+            name string
+            partitions []int32
+    """,
+    response="""
+        throttle_time_ms int32
+        results_by_topic_v3_and_below []
+            name string
+            results_by_partition []
+                partition_index int32
+                partition_error_code int16
+    """,
+)
+ADD_OFFSETS_TO_TXN = Api(
+    25,
+    "AddOffsetsToTxn",
+    "0-4",
+    flexible=3,
+    scope=Scope.TRANSACTION,
+    request="""
+        transactional_id string
+        producer_id int64
+        producer_epoch int16
+        group_id string
+    """,
+    response=_CODE,
+)
+END_TXN = Api(
+    26,
+    "EndTxn",
+    "0-4",
+    flexible=3,
+    scope=Scope.TRANSACTION,
+    request="""
+        transactional_id string
+        producer_id int64
+        producer_epoch int16
+        committed bool
+    """,
+    response=_CODE,
+)
+TXN_OFFSET_COMMIT = Api(
+    28,
+    "TxnOffsetCommit",
+    "0-4",
+    flexible=3,
+    scope=Scope.TRANSACTION,
+    request="""
+        transactional_id string
+        group_id string
+        producer_id int64
+        producer_epoch int16
+        generation_id int32 3+ =-1
+        member_id string 3+
+        group_instance_id string? 3+
+        topics []
+            name string
+            partitions []
+                partition_index int32
+                committed_offset int64
+                committed_leader_epoch int32 2+ =-1
+                committed_metadata string?
+    """,
+    response="""
+        throttle_time_ms int32
+        topics []
+            name string
+            partitions []
+                partition_index int32
+                error_code int16
+    """,
+)
+DESCRIBE_PRODUCERS = Api(
+    61,
+    "DescribeProducers",
+    "0",
+    flexible=0,
+    request="""
+        topics []
+            name string
+            partition_indexes []int32
+    """,
+    response="""
+        throttle_time_ms int32
+        topics []
+            name string
+            partitions []
+                partition_index int32
+                error_code int16
+                error_message string?
+                active_producers []
+                    producer_id int64
+                    producer_epoch int32
+                    last_sequence int32 =-1
+                    last_timestamp int64 =-1
+                    coordinator_epoch int32
+                    current_txn_start_offset int64 =-1
+    """,
+)
+DESCRIBE_TRANSACTIONS = Api(
+    65,
+    "DescribeTransactions",
+    "0",
+    flexible=0,
+    scope=Scope.TRANSACTION,
+    request="transactional_ids []string",
+    response="""
+        throttle_time_ms int32
+        transaction_states []
+            error_code int16
+            transactional_id string
+            transaction_state string
+            transaction_timeout_ms int32
+            transaction_start_time_ms int64
+            producer_id int64
+            producer_epoch int16
+            topics []
+                topic string
+                partitions []int32
+    """,
+)
+LIST_TRANSACTIONS = Api(
+    66,
+    "ListTransactions",
+    "0-1",
+    flexible=0,
+    scope=Scope.TRANSACTION,
+    request="""
+        state_filters []string
+        producer_id_filters []int64
+        duration_filter int64 1+ =-1
+    """,
+    response="""
+        throttle_time_ms int32
+        error_code int16
+        unknown_state_filters []string
+        transaction_states []
+            transactional_id string
+            producer_id int64
+            transaction_state string
+    """,
+)

@@ -1,0 +1,111 @@
+"""ListTransactions, DescribeTransactions and DescribeProducers."""
+
+from __future__ import annotations
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.transactions import DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS
+from gateways.kafka.session import Handlers, Request, Response
+from plait.wire.errors import PlaitError
+
+STATE_NAMES = {
+    "idle": "Empty",
+    "ongoing": "Ongoing",
+    "committing": "PrepareCommit",
+    "aborting": "PrepareAbort",
+    "committed": "CompleteCommit",
+    "aborted": "CompleteAbort",
+}
+KNOWN_STATES = {*STATE_NAMES.values(), "Dead", "PrepareEpochFence"}
+
+
+def list_transactions(request: Request) -> Response:
+    """List the ids that this node coordinates. Clients ask every node."""
+    body, now_ms = request.body, request.session.env.clock.wall_ms()
+    states, producer_ids = set(body.state_filters), set(body.producer_id_filters)
+    return {
+        "unknown_state_filters": sorted(states - KNOWN_STATES),
+        "transaction_states": [
+            {
+                "transactional_id": each.name,
+                "producer_id": each.producer_id,
+                "transaction_state": STATE_NAMES[each.state],
+            }
+            for each in request.broker.producers.led_here()
+            if (not states or STATE_NAMES[each.state] in states)
+            and (not producer_ids or each.producer_id in producer_ids)
+            and (body.duration_filter < 0 or now_ms - each.began_ms > body.duration_filter)
+        ],
+    }
+
+
+def describe_transactions(request: Request) -> Response:
+    return {
+        "transaction_states": [
+            {"transactional_id": name, **_transaction(request, name)}
+            for name in dict.fromkeys(request.body.transactional_ids)
+        ]
+    }
+
+
+def _transaction(request: Request, name: str) -> Response:
+    try:
+        found = request.broker.producers.describe(name)
+    except PlaitError as error:
+        return {"error_code": request.code(error)}
+    if found is None:
+        return {"error_code": Code.TRANSACTIONAL_ID_NOT_FOUND}
+    topics: dict[str, list[int]] = {}
+    for topic, number in found.partitions:
+        topics.setdefault(topic, []).append(number)
+    return {
+        "transaction_state": STATE_NAMES[found.state],
+        "transaction_timeout_ms": found.timeout_ms,
+        "transaction_start_time_ms": -1 if found.state == "idle" else found.began_ms,
+        "producer_id": found.producer_id,
+        "producer_epoch": found.epoch,
+        "topics": [{"topic": topic, "partitions": numbers} for topic, numbers in topics.items()],
+    }
+
+
+def describe_producers(request: Request) -> Response:
+    wanted: dict[str, set[int]] = {}  # without repeats, which would multiply a large response
+    for topic in request.body.topics:
+        wanted.setdefault(topic.name, set()).update(topic.partition_indexes)
+    return {
+        "topics": [
+            {
+                "name": name,
+                "partitions": [
+                    {"partition_index": number, **_producers(request, name, number)} for number in sorted(numbers)
+                ],
+            }
+            for name, numbers in wanted.items()
+        ]
+    }
+
+
+def _producers(request: Request, name: str, number: int) -> Response:
+    try:
+        found = request.broker.producers.of_partition(name, number)
+    except PlaitError as error:
+        return {"error_code": request.code(error), "error_message": request.message(error)}
+    return {
+        "active_producers": [
+            {
+                "producer_id": each.producer_id,
+                "producer_epoch": each.epoch,
+                "last_sequence": each.last_sequence,
+                "last_timestamp": each.last_active_ms,
+                "coordinator_epoch": -1,
+                "current_txn_start_offset": each.first_uncommitted,
+            }
+            for each in found
+        ]
+    }
+
+
+HANDLERS: Handlers = {
+    LIST_TRANSACTIONS: list_transactions,
+    DESCRIBE_TRANSACTIONS: describe_transactions,
+    DESCRIBE_PRODUCERS: describe_producers,
+}

@@ -1,0 +1,196 @@
+"""Transactions of Kafka producers, which run many transactions in one epoch.
+
+A producer's request names only its epoch, so a delayed copy could be taken for part of the next transaction. These
+requests are therefore never forwarded or retried: the coordinator's leader puts them in its log, and any other
+node raises NotLeader. Everything that then travels between nodes carries the transaction's serial. The methods run
+in the caller's task, so that a request is dropped with its connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.names import check_subscription_name, check_transaction_name
+from cluster.transactions.commands import (
+    CompleteTransaction,
+    ExtendTransaction,
+    InitProducer,
+    StageGroupOffsets,
+    encode_transaction_command,
+)
+from cluster.transactions.serials import epoch_of
+from cluster.transactions.table import STATES, TRANSACTION_MS_MAX, ProducerEpoch, Transaction
+from node.broker.resolver import NameResolver
+from node.broker.transactions import BrokerTransactions, TransactionKey
+from node.coordinator.group_coordinator import Coordinator
+from node.coordinator.group_offsets import GroupOffset, encode_commits
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.metadata.service import Metadata
+from node.records.entries import Command
+from node.replicas import Replicas
+from node.rpc.base import Rpc, no_replica_error
+from node.rpc.transactions import OpenOffsetsRpc, TransactionalCommandRpc
+from plait.wire.errors import NotLeader, SettingInvalid
+
+
+@dataclass(frozen=True, slots=True)
+class Committer:
+    """The consumer on whose behalf a producer commits offsets. The defaults stand for a non-member."""
+
+    group: str
+    member: str = ""
+    generation: int = -1
+    instance: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ProducerStatus:
+    """A transactional id and its latest transaction."""
+
+    name: str
+    state: str
+    producer_id: int
+    epoch: int
+    began_ms: int
+    timeout_ms: int
+    partitions: list[tuple[str, int]]
+    user: str
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionProducer:
+    """What one partition remembers of an idempotent or transactional producer."""
+
+    producer_id: int
+    epoch: int
+    last_sequence: int
+    last_active_ms: int
+    first_uncommitted: int
+    """The first offset of its open transaction, or -1."""
+
+
+class TransactionalProducers:
+    """Serves the coordinators that this node leads (`Broker.producers`).
+
+    Requests raise ProducerFenced for an old epoch, NotFound with a `producer_id` detail for an expired id, and
+    Overloaded while the previous transaction is ending.
+    """
+
+    def __init__(
+        self, metadata: Metadata, resolver: NameResolver, replicas: Replicas, transactions: BrokerTransactions
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._replicas = replicas
+        self._transactions = transactions
+
+    async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
+        """Fence the id's previous producer and return a new epoch. `held` is (-1, -1) for a new producer."""
+        check_transaction_name(name)
+        if not 0 < timeout_ms <= TRANSACTION_MS_MAX:
+            raise SettingInvalid(
+                f"the transaction timeout must be from 1 to {TRANSACTION_MS_MAX:,} ms, not {timeout_ms:,}"
+            )
+        coordinator = self._coordinator(name)
+        producer_id, _ = await self._metadata.new_producer()
+        command = InitProducer(name, producer_id, timeout_ms, *held, user, coordinator.wall_ms())
+        return await coordinator.transactions.start(command).wait()
+
+    async def add_partitions(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
+        """Let the producer publish to (name, partition) pairs, beginning a transaction if none is ongoing."""
+        groups = [self._resolver.raft_group(name, number, "") for name, number in partitions]
+
+        def begin(serial: int, until_ms: int) -> Rpc[Any]:
+            return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, key.producer_id, serial, until_ms])
+
+        await self._extend(key, groups, begin)
+
+    async def add_group(self, key: TransactionKey, group: str) -> None:
+        """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
+        groups = [coordinator_of(self._metadata.catalogue, check_subscription_name(group))]
+        await self._extend(key, groups, lambda serial, until_ms: OpenOffsetsRpc(key.producer_id, serial, until_ms))
+
+    async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
+        """Stage offsets on the group's coordinator. Raises StaleGeneration or TransactionAborted."""
+        coordinator = self._coordinator(check_subscription_name(committer.group))
+        if not offsets:
+            return
+        commits = tuple(encode_commits(committer.group, offsets, 0))  # the time is set when the transaction ends
+        member, generation, instance = committer.member, committer.generation, committer.instance
+        command = StageGroupOffsets(
+            key.producer_id, key.epoch, member, commits, generation, instance, coordinator.wall_ms()
+        )
+        await coordinator.replica.submit(encode_transaction_command(command)).wait()
+
+    async def end(self, key: TransactionKey, committed: bool) -> None:
+        """Commit or abort. A retry succeeds, and the opposite of an earlier decision raises TransactionAborted."""
+        coordinator = self._coordinator(key.name)
+        command = CompleteTransaction(key.name, key.producer_id, key.epoch, committed, coordinator.wall_ms())
+        await coordinator.transactions.decide(command).wait()
+
+    def describe(self, name: str) -> ProducerStatus | None:
+        found = self._coordinator(name).state.transactions.table.get(name)
+        return None if found is None else self._status(name, found)
+
+    def owner(self, name: str) -> str | None:
+        """Return the user of a transactional id, or None if it is unused or its native transaction has ended."""
+        found = self._coordinator(name).state.transactions.table.get(name)
+        return None if found is None or (found.has_ended and not found.number) else found.user
+
+    def led_here(self) -> list[ProducerStatus]:
+        """List the transactional ids of the coordinators that this node leads."""
+        found = map(self._replicas.coordinator, coordinator_groups(self._metadata.catalogue))
+        tables = [each.state.transactions.table for each in found if each is not None and each.replica.ready]
+        return [self._status(name, row) for table in tables for name in table.names() if (row := table.get(name))]
+
+    def of_partition(self, name: str, number: int) -> list[PartitionProducer]:
+        """List the producers that this node's replica of a partition remembers. Raises NotLeader without one."""
+        group = self._resolver.raft_group(name, number, "")
+        partition = self._replicas.partition_of(group)
+        if partition is None:
+            raise no_replica_error(group)
+        producers, transactions = partition.state.producers, partition.state.transactions.open
+        first_offsets = {
+            (producer_id, epoch_of(each.epoch)): each.records[0][0]
+            for producer_id, each in transactions.items()
+            if each.records
+        }
+        return [
+            PartitionProducer(
+                producer_id,
+                each.epoch,
+                each.batches[-1][1],
+                each.last_active_ms,
+                first_offsets.get((producer_id, each.epoch), -1),
+            )
+            for producer_id in producers.ids()
+            if (each := producers.get(producer_id))
+        ]
+
+    async def _extend(self, key: TransactionKey, groups: list[int], begin: Callable[[int, int], Rpc[Any]]) -> None:
+        coordinator = self._coordinator(key.name)
+        command = ExtendTransaction(key.name, key.producer_id, key.epoch, tuple(groups), coordinator.wall_ms())
+        serial, until_ms = await coordinator.transactions.extend(command).wait()
+        await self._transactions.open_in_groups(
+            replace(key, epoch=serial), groups, lambda deadline_ms: begin(serial, deadline_ms), until_ms
+        )
+
+    def _coordinator(self, name: str) -> Coordinator:
+        catalogue = self._metadata.catalogue
+        check_features(ACCOUNTING_FEATURE, catalogue.features)
+        coordinator = self._replicas.coordinator(coordinator_of(catalogue, name))
+        if coordinator is None or not coordinator.replica.ready:
+            raise NotLeader(
+                f"this node is not the coordinator of {name}; nothing was done: find it again", leader=0
+            )
+        return coordinator
+
+    def _status(self, name: str, row: Transaction) -> ProducerStatus:
+        found = map(self._metadata.catalogue.partition_of, sorted(row.groups))
+        partitions = [(each[0].name, each[1]) for each in found if each is not None and not each[0].internal]
+        return ProducerStatus(
+            name, STATES[row.state], row.producer_id, row.epoch, row.began_ms, row.timeout_ms, partitions, row.user
+        )
