@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import groupby
 from typing import Any
-from uuid import uuid4
 
 from gateways.kafka.classic_groups import group_error_code
 from gateways.kafka.errors import Code, KafkaError
@@ -36,7 +35,7 @@ _REASONS = {
 async def consumer_group_heartbeat(request: Request) -> Response:
     body = request.body
     needs_id = request.version == 0 and body.member_epoch == JOIN_EPOCH and not body.member_id
-    member_id = str(uuid4()) if needs_id else body.member_id
+    member_id = request.session.env.random.randbytes(16).hex() if needs_id else body.member_id
     try:
         heartbeat = Heartbeat(
             group=body.group_id,
