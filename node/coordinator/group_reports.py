@@ -50,9 +50,8 @@ def report_groups(
     for each in [name] if name else sorted({*classic.names(), *assigned.names(), *offsets.names()}):
         topic_ids = offsets.topic_ids(each)
         if (found := assigned.group(each)) is not None:
-            state = STABLE if found.owners == found.targets else "Reconciling"
             topic_ids = sorted({*topic_ids, *found.partitions})
-            reports.append(GroupReport(each, False, state, "consumer", "", [], topic_ids, []))
+            reports.append(GroupReport(each, False, found.state, "consumer", "", [], topic_ids, []))
             continue
         group = classic.group(each) or ClassicGroup()
         if group.state != EMPTY or topic_ids or now_ms < group.emptied_ms + EMPTY_GROUP_MS:

@@ -11,7 +11,9 @@ from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONS
 from gateways.kafka.schemas.metadata import FIND_COORDINATOR
 from gateways.kafka.schemas.offsets import OFFSET_DELETE
 from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.test_offsets import commit, fetch
+from tests.integration.kafka.test_sasl import log_in
 
 
 @pytest.fixture
@@ -150,6 +152,34 @@ def test_unknown_members_and_epochs_are_fenced(raw, name):
     epoch = join(raw, name, "a").member_epoch
     assert heartbeat(raw, name, "a", epoch).assignment is None
     assert heartbeat(raw, name, "a", epoch + 1).error_code == Code.FENCED_MEMBER_EPOCH
+
+
+def test_a_restricted_user_reaches_only_its_topics(tmp_path):
+    (tmp_path / "password").write_text("admin-password")
+    flags = ["--admin-password-file", str(tmp_path / "password")]
+    with running_broker(tmp_path, *flags) as broker, broker.raw() as root, broker.raw() as ann:
+        with broker.native(user="admin", password="admin-password") as admin:
+            for topic in ("public", "inbox", "secret"):
+                admin.topic(topic, partitions=1)
+            admin.create_user("ann", "ann-password")
+            admin.grant("ann", read="public", write="inbox")
+        log_in(root, b"\0admin\0admin-password")
+        log_in(ann, b"\0ann\0ann-password")
+        denied = Code.TOPIC_AUTHORIZATION_FAILED
+        for name in ("inbox", "secret"):
+            assert commit(root, "g", {"name": name}, (0, 1, "")) == [Code.NONE]
+            assert commit(ann, "g", {"name": name}, (0, 2, "")) == [denied]
+            assert fetch(ann, "g", {"name": name}, [0]) == [(0, -1, "", denied)]
+            deleted = ann.call(OFFSET_DELETE, 0, group_id="g", topics=[{"name": name, "partitions": [{}]}])
+            assert deleted.topics[0].partitions[0].error_code == denied
+            assert join(ann, name, "a").error_code == denied
+        assert commit(ann, "g", {"name": "public"}, (0, 3, "")) == [Code.NONE]
+        assert fetch(ann, "g") == [(0, 3, "", Code.NONE)]
+        everything = {"subscribed_topic_names": [], "subscribed_topic_regex": ".*"}
+        assert numbers(join(ann, "g", "a", **everything)) == [0]
+        assert len(numbers(join(root, "g", "b", **everything))) == 2
+        (group,) = ann.call(CONSUMER_GROUP_DESCRIBE, 1, group_ids=["g"]).groups
+        assert group.error_code == Code.GROUP_AUTHORIZATION_FAILED
 
 
 @pytest.mark.verify
