@@ -109,6 +109,8 @@ class CoordinatorState:
         if isinstance(decoded, CommitOffsets) and not decoded.is_seek:
             self.groups.check_standalone_commit(decoded.subscription, decoded.topic_id)
             self.classic.check_commit(decoded.subscription, "", -1, None, False)
+        elif isinstance(decoded, CommitOffsets):  # Kafka consumers would not notice the seek
+            self.classic.check_unused(decoded.subscription)
         self.positions.apply_command(index, command)
         if isinstance(decoded, CommitOffsets) and decoded.is_seek:
             self.on_seek((decoded.subscription, decoded.topic_id))

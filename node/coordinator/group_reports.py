@@ -116,4 +116,5 @@ def topics_of(
 ) -> list[Topic]:
     """Return the existing topics to which a group subscribes or in which it has offsets."""
     keys: list[str | int] = [*group.topics, *offsets.topic_ids(name)]
-    return list({topic.topic_id: topic for topic in map(find_topic, keys) if topic is not None}.values())
+    found = {topic.topic_id: topic for topic in map(find_topic, keys) if topic is not None}
+    return [topic for topic in found.values() if topic.kind == "topic"]

@@ -313,14 +313,14 @@ class Client:
         return await self.describe_transaction(name)
 
     async def groups(self) -> Sequence[dict[str, Any]]:
-        """List the consumer groups that have members, each with its name, member count and topics."""
+        """List the consumer groups with members, and Kafka groups with offsets: name, member count, topics."""
         return (await self._connection.request(lambda: Groups(0), Listed)).items
 
     async def describe_group(self, subscription: str) -> dict[str, Any]:
         """Describe a consumer group's `members` and `topics`.
 
         Each partition of a topic has its current and target owner, committed offset (`position`, -1 if none) and
-        `lag`. Raises NotFound if the group has no members.
+        `lag`. Raises NotFound if the group has no members, unless Kafka clients have committed offsets for it.
         """
         result = await self._connection.request(lambda: DescribeGroup(0, subscription), Described)
         for topic in result.description["topics"]:
