@@ -138,7 +138,17 @@ def test_the_cli_shows_the_lag_of_a_stopped_group_until_it_is_deleted(broker, re
     await_balance(only)
     only.consumer.commit(offsets=[confluent_kafka.TopicPartition(name, 0, 2)], asynchronous=False)
     only.consumer.close()
-    command = [sys.executable, "-m", "plait", "group", "describe", name, "--json", "--server", broker.ready["native"]]
+    command = [
+        sys.executable,
+        "-m",
+        "plait",
+        "group",
+        "describe",
+        name,
+        "--json",
+        "--server",
+        broker.ready["native"],
+    ]
     shown = json.loads(subprocess.run(command, cwd=ROOT, capture_output=True, check=True, timeout=60).stdout)
     assert (shown["members"], shown["topics"][0]["partitions"][0]["lag"]) == ([], 3)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})

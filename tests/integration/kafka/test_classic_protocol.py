@@ -15,7 +15,9 @@ from gateways.kafka.schemas.classic_groups import (
     LIST_GROUPS,
     SYNC_GROUP,
 )
+from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.broker import running_broker
 
 
 class Member:
@@ -77,6 +79,11 @@ def join_pair(leader, follower):
     follower.start_join()
     leader.await_rebalance()
     return leader.join(), follower.finish_join()
+
+
+def subscription(topic):
+    """Return the start of a subscription to one topic, or of an assignment in it."""
+    return struct.pack(">hih", 0, 1, len(topic)) + topic.encode()
 
 
 def describe(raw, name, version=6):
@@ -194,7 +201,7 @@ def test_only_an_empty_group_is_deleted(member, raw, name):
 
 
 def test_the_sdk_describes_a_classic_group(broker, member, name):
-    topic = struct.pack(">hih", 0, 1, len(name)) + name.encode()
+    topic = subscription(name)
     with broker.native() as client:
         client.topic(name, partitions=2)
         only = member(protocol_type="consumer", protocols=[{"name": "range", "metadata": topic + b"user data"}])
@@ -203,6 +210,34 @@ def test_the_sdk_describes_a_classic_group(broker, member, name):
         assert {"name": name, "members": 1, "topics": [name]} in client.groups()
         partitions = client.describe_group(name)["topics"][0]["partitions"]
         assert [(each["member"], each["lag"]) for each in partitions] == [("", 0), (only.id, 0)]
+
+
+def test_a_group_needs_read_permission_on_all_its_topics(tmp_path):
+    def join(raw, group, topic, instance_id=None):
+        protocols = [{"name": "range", "metadata": subscription(topic)}]
+        return Member(raw, group, instance_id, protocol_type="consumer", protocols=protocols).join().error_code
+
+    (tmp_path / "password").write_text("password")
+    with (
+        running_broker(tmp_path, "--admin-password-file", str(tmp_path / "password")) as broker,
+        broker.native(user="admin", password="password") as client,
+        broker.raw() as admin,
+        broker.raw() as shop,
+    ):
+        client.create_user("shop", "password")
+        client.grant("shop", read="orders")
+        for raw, user in ((admin, b"admin"), (shop, b"shop")):
+            raw.call(SASL_HANDSHAKE, 1, mechanism="PLAIN")
+            raw.call(SASL_AUTHENTICATE, 2, auth_bytes=b"\0" + user + b"\0password")
+        assert join(admin, "payroll", "salaries", "one") == join(shop, "own", "orders") == Code.NONE
+        assert {
+            join(shop, "other", "salaries"),
+            join(shop, "payroll", "orders"),
+            describe(shop, "payroll").error_code,
+            shop.call(LEAVE_GROUP, 5, group_id="payroll", members=[{"group_instance_id": "one"}]).error_code,
+            shop.call(DELETE_GROUPS, 2, groups_names=["payroll"]).results[0].error_code,
+        } == {Code.GROUP_AUTHORIZATION_FAILED}
+        assert [each.group_id for each in shop.call(LIST_GROUPS, 5).groups] == ["own"]
 
 
 @pytest.mark.verify
