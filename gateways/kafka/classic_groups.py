@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import uuid4
 
 from gateways.kafka.consumer_protocol import CONSUMER, assigned_partitions, subscribed_topics
 from gateways.kafka.errors import Code, Scope
@@ -36,7 +35,7 @@ async def join_group(request: Request) -> Response:
     body, groups = request.body, request.broker.classic_groups
     is_new = not body.member_id
     prefix = (body.group_instance_id or request.client_id or "")[:MEMBER_ID_PREFIX_CHARACTERS]
-    member_id = body.member_id or f"{prefix}-{uuid4()}"
+    member_id = body.member_id or f"{prefix}-{request.session.env.random.randbytes(16).hex()}"
     try:
         if is_new and body.group_instance_id is None and request.version >= 4:
             await groups.issue_id(body.group_id, member_id).wait()

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from cluster.consumer_groups.classic import CLASSIC_GROUP_BYTES_MAX, CLASSIC_GROUP_MEMBERS_MAX
 from cluster.consumer_groups.classic_commands import Assignment, MemberProfile
-from cluster.consumer_groups.membership import SESSION_MS_MAX, SESSION_MS_MIN
+from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import check_features
 from cluster.model.names import check_subscription_name
 from node.broker.requests import map_result, spawn_request
@@ -35,6 +35,7 @@ __all__ = ["Assignment", "Caller", "ClassicGroupService", "GroupReport", "Joined
 T = TypeVar("T")
 CLASSIC_GROUPS_FEATURE = 6
 """The first feature level with classic consumer groups."""
+SESSION_MS_MIN = 1_000
 MEMBER_PROTOCOLS_MAX = 100
 """Maximum assignment protocols that one member offers."""
 MEMBER_ID_CHARACTERS_MAX = 512

@@ -121,7 +121,7 @@ def test_a_follower_waits_for_the_assignment_of_the_leader(member, raw, name):
 
 
 def test_an_expired_member_is_removed_and_cannot_reuse_its_id(member):
-    survivor, silent = member(), member(session_timeout_ms=200)
+    survivor, silent = member(), member(session_timeout_ms=1_000)
     join_pair(survivor, silent)
     survivor.await_rebalance()
     assert len(survivor.join().members) == 1
@@ -129,7 +129,7 @@ def test_an_expired_member_is_removed_and_cannot_reuse_its_id(member):
 
 
 def test_a_rebalance_goes_on_without_a_late_member_and_waiting_keeps_a_session_alive(member):
-    late, waiting = member(rebalance_timeout_ms=1_000), member(session_timeout_ms=300, rebalance_timeout_ms=1)
+    late, waiting = member(rebalance_timeout_ms=1_500), member(session_timeout_ms=1_000, rebalance_timeout_ms=1)
     late.join()
     late.sync()
     joined = waiting.join()
@@ -170,7 +170,7 @@ def test_an_administrator_removes_static_members_by_instance_id(member, raw, nam
         ({"protocol_type": "consumer"}, Code.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocols": [{"name": "sticky"}]}, Code.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocols": []}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"session_timeout_ms": 1}, Code.INVALID_SESSION_TIMEOUT),
+        ({"session_timeout_ms": 999}, Code.INVALID_SESSION_TIMEOUT),
         ({"protocols": [{"name": "range", "metadata": bytes(8 << 20)}]}, Code.GROUP_MAX_SIZE_REACHED),
     ],
 )
