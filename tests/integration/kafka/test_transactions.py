@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from functools import partial
 
 import aiokafka
 import confluent_kafka as ck
@@ -140,6 +141,33 @@ def test_operator_abort_fences_the_producer(broker, topic):
         producer.commit_transaction(WAIT_S)
     assert read(broker, topic, "read_uncommitted") == [b"first half"]
     assert read(broker, topic) == []
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_only_a_current_group_member_can_stage_offsets(broker, topic, protocol):
+    producer, offsets = producer_of(broker, topic), partial(ck.TopicPartition, topic, 0)
+    with consumer_of(broker, topic, **{"group.protocol": protocol}) as consumer:
+        consumer.subscribe([topic])
+        wait_until(lambda: consumer.poll(0.01) or consumer.assignment())
+        member = consumer.consumer_group_metadata()
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction([offsets(1)], member, WAIT_S)
+        producer.commit_transaction(WAIT_S)
+    producer.begin_transaction()
+    with pytest.raises(ck.KafkaException) as raised:
+        producer.send_offsets_to_transaction([offsets(2)], member, WAIT_S)
+    assert raised.value.args[0].code() == ck.KafkaError.UNKNOWN_MEMBER_ID
+    producer.abort_transaction(WAIT_S)
+    assert committed(broker, topic) == 1
+
+
+def test_queue_delivers_only_committed_records(broker, name):
+    with broker.native() as client:
+        queue, producer = client.queue(name), producer_of(broker, name)
+        for value, end in ((b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)):
+            begin_with(producer, name, value)
+            end(WAIT_S)
+        assert [each.value for each in wait_until(queue.receive)] == [b"committed"]
 
 
 class RawProducer:

@@ -8,7 +8,9 @@ from functools import partial
 import pytest
 
 from cluster.transactions import commands as c
-from cluster.transactions.table import EPOCH_MAX, IDLE, ONGOING, ProducerEpoch, TransactionTable
+from cluster.transactions.fences import Fences
+from cluster.transactions.serials import serial_of
+from cluster.transactions.table import EPOCH_MAX, IDLE, ONGOING, ProducerEpoch, Transaction, TransactionTable
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.group_offsets import GroupOffset, encode_commits
 from node.records.entries import KIND_BATCH, Command, encode_batch
@@ -155,6 +157,13 @@ def test_exactly_the_committed_work_takes_effect(seed):
         if world.row.has_ended:
             world.check()
     assert min(world.seen[each] for each in ("commits", "fenced", "refused")) > 0
+
+
+def test_model_notices_transactions_that_share_a_serial(monkeypatch):
+    monkeypatch.setattr(Fences, "check_open", lambda *_: None)
+    monkeypatch.setattr(Transaction, "serial", property(lambda row: serial_of(row.epoch, 1)))
+    with pytest.raises(AssertionError):
+        test_exactly_the_committed_work_takes_effect(0)
 
 
 def init(table, fresh_id=7, held=(-1, -1)):
