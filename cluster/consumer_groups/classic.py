@@ -34,6 +34,11 @@ CLASSIC_GROUP_BYTES_MAX = 8 << 20
 """Maximum size of one group's member metadata and assignments."""
 CLASSIC_BYTES_MAX = 64 << 20
 """Maximum size of all member metadata and assignments per coordinator partition."""
+INITIAL_DELAY_MS = 500
+"""How long the first rebalance of an empty group of consumers waits, so that those starting together share it.
+
+The leader also needs this time to fetch topic metadata, or kafka-python assigns no partitions and can hang.
+"""
 
 EMPTY, PREPARING, COMPLETING, STABLE = "Empty", "PreparingRebalance", "CompletingRebalance", "Stable"
 
@@ -60,6 +65,8 @@ class ClassicGroup(Struct, array_like=True):
     assignment_bytes: int = 0
     emptied_ms: int = 0
     """When the last member left."""
+    is_delayed: bool = False
+    """Whether the group is waiting for INITIAL_DELAY_MS."""
 
     @property
     def topics(self) -> list[str]:
@@ -71,7 +78,9 @@ class ClassicGroup(Struct, array_like=True):
 
     @property
     def rebalance_ms(self) -> int:
-        return max(member.profile.rebalance_ms for member in self.members.values())
+        """The timeout of the current phase."""
+        timeout_ms = max(member.profile.rebalance_ms for member in self.members.values())
+        return min(timeout_ms, INITIAL_DELAY_MS) if self.is_delayed else timeout_ms
 
 
 class ClassicGroups:
@@ -107,6 +116,8 @@ class ClassicGroups:
             self._groups[name] = group
 
         self._count(group, -1)
+        if group.state == EMPTY:
+            group.is_delayed = profile.protocol_type == "consumer"
         member = ClassicMember(profile, profile_bytes, command.log_time_ms)
         if previous is not None:
             member.joined_ms, member.assignment = previous.joined_ms, previous.assignment
@@ -159,6 +170,7 @@ class ClassicGroups:
         if group.state == COMPLETING:
             self._remove(group, [group.leader], command.log_time_ms)
         elif group.state == PREPARING:
+            group.is_delayed = False
             late = [
                 member_id
                 for member_id, member in group.members.items()
@@ -347,7 +359,7 @@ def _needs_rebalance(group: ClassicGroup, member_id: str, previous_id: str, prev
 
 
 def _complete_if_all_rejoined(group: ClassicGroup) -> None:
-    if all(member.rejoined for member in group.members.values()):
+    if not group.is_delayed and all(member.rejoined for member in group.members.values()):
         _start_generation(group)
 
 

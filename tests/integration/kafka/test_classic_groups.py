@@ -100,16 +100,16 @@ def polling_kafka_python(bootstrap, name):
 
     def poll():
         while not stop.is_set():
-            consumer.poll(50)
+            consumer.poll(200)
         consumer.close()
 
-    thread = threading.Thread(target=poll)
+    thread = threading.Thread(target=poll, daemon=True)
     thread.start()
     try:
         yield consumer
     finally:
         stop.set()
-        thread.join()
+        thread.join(30)
 
 
 def test_kafka_python_and_aiokafka_share_a_group(broker, name):

@@ -45,9 +45,11 @@ def join(member_id, group="g", instance_id=None, protocols=("range",), is_new=Tr
 
 def stable(*joins):
     state = new_state()
-    for command in (*joins, joins[0]):
+    for command in joins:
         apply(state, command)
     group = state.classic.group("g")
+    assert (group.state, group.rebalance_ms) == (PREPARING, classic.INITIAL_DELAY_MS)
+    apply(state, TimeOutRebalance("g", 0, PREPARING, 0))
     apply(state, Assign("g", group.leader, group.generation, {}))
     assert group.state == STABLE
     return state, group
@@ -161,7 +163,7 @@ def check_invariants(group):
     assert set(group.instances.values()) <= group.members.keys()
     rejoined = [member.rejoined for member in group.members.values()]
     if group.state == PREPARING:
-        assert not all(rejoined)
+        assert all(rejoined) == group.is_delayed
     elif group.members:
         assert not any(rejoined)
         assert group.leader in group.members
