@@ -57,7 +57,7 @@ class BatchLimits:
 def validate(buffer: Buffer, limits: Limits) -> BatchHeader:
     """Check that the buffer is exactly one intact batch, without decompressing it, and return its header.
 
-    The much slower `check_records` validates the records. Raises BatchInvalid or RecordTooLarge.
+    `check_records` validates the records. Raises BatchInvalid or RecordTooLarge.
     """
     header = read_header(buffer)
     if header.size_bytes != len(buffer):

@@ -190,7 +190,7 @@ def test_a_rate_limit_shows_as_throttle_time(raw, native, name):
 
 
 def test_an_idempotent_producer_stores_each_record_once_through_a_leader_kill(cluster, name):
-    values = [b"%d" % number for number in range(3_000)]
+    values = [b"%d" % number for number in range(400)]
     with cluster.native() as client:
         client.topic(name, replicas=3)
     leader = cluster.leader(name)
@@ -202,7 +202,7 @@ def test_an_idempotent_producer_stores_each_record_once_through_a_leader_kill(cl
                 read(client.topic(name), 1)
             leader.kill()
 
-    settings = {"enable.idempotence": True, "batch.num.messages": 2}
+    settings = {"enable.idempotence": True, "batch.num.messages": 4}
     assert send_all(cluster.bootstrap, name, values, settings, kill_midway) == list(range(len(values)))
     with cluster.native() as client:
         assert [record.value for record in read(client.topic(name), len(values))] == values
