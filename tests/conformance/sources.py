@@ -55,7 +55,7 @@ class Source:
         apt = ("env", "-C", folder, "apt-get", *(f"-oDir::{key}={folder / name}" for key, name in paths.items()))
         run(*apt, "update")
         run(*apt, "source", "--download-only", f"{self.package}={self.version}")
-        return next(folder.glob("*.orig.tar.gz"))
+        return next(folder.glob("*.orig.tar.[gx]z"))
 
 
 def conformance_cache() -> Path:

@@ -28,6 +28,8 @@ class Suite:
     """pytest keywords of tests that are not run."""
     replaced: tuple[tuple[str, str], ...] = ()
     """Paths in the source tree, each with the file in this directory that replaces it."""
+    variables: tuple[str, ...] = ()
+    """Environment variables, as NAME=VALUE."""
 
     def run(self, processes: Processes, python: Path, pattern: str) -> Results:
         """Run the tests whose names contain `pattern`. Raises CompareFailed if the suite gives no report."""
@@ -44,7 +46,7 @@ class Suite:
             command = [python, "-m", "pytest", "-v", "--tb=short", f"--rootdir={tree}", f"--junitxml={report}"]
             command += [f"--timeout={TEST_TIMEOUT_S}", "-o", "log_cli=false", "-k", " and ".join(keywords)]
         try:
-            processes.spawn(*command, *self.arguments, cwd=tree).wait(SUITE_TIMEOUT_S)
+            processes.spawn("env", *self.variables, *command, *self.arguments, cwd=tree).wait(SUITE_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             raise processes.failure(f"the suite did not finish within {SUITE_TIMEOUT_S} s") from None
         if not report.exists():

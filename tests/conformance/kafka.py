@@ -1,0 +1,75 @@
+"""The Kafka suites, and brokers on the port that they are given."""
+
+from __future__ import annotations
+
+import sys
+
+from tests.compare import brokers, install
+from tests.compare.processes import Processes
+from tests.conformance.sources import Source
+from tests.conformance.suite import Suite
+
+PEER = f"Kafka {install.KAFKA_VERSION}"
+ADDRESS = "127.0.0.1:9092"
+PARTITIONS = 4
+"""Of a topic that is created automatically, as kafka-python's tests expect."""
+REQUIREMENTS = (
+    "confluent-kafka[avro,json,protobuf,schemaregistry]==2.16.2",
+    "kafka-python[crc32c,lz4,snappy,zstd]==3.0.12",
+    "pytest==9.2.0",
+    "pytest-timeout==2.4.0",
+    "trivup==0.12.2",
+)
+
+SUITES = {
+    # The SASL and TLS tests configure a JVM of their own.
+    "kafka-python": Suite(
+        Source("PyPI", "kafka-python", "3.0.12"),
+        ("--timeout-method=signal", "test/integration"),
+        ("test_sasl_integration", "test_ssl_integration"),
+        (("test/service.py", "kafka_python_service.py"), ("test/__init__.py", "__init__.py")),
+        (f"KAFKA_URI=kafka://{ADDRESS}", f"KAFKA_VERSION={install.KAFKA_VERSION}", "KAFKA_ROOT=."),
+    ),
+    # Packages on PyPI have no tests. Debian's older tests run with the current client.
+    "confluent-kafka": Suite(
+        Source("Debian", "python-confluent-kafka", "1.7.0-4"),
+        tuple(f"tests/integration/{name}" for name in ("consumer", "producer", "serialization")),
+        variables=(f"BROKERS={ADDRESS}",),
+    ),
+}
+
+
+def install_peer() -> None:
+    install.kafka()
+
+
+def start_peer(processes: Processes, *extra_settings: str) -> None:
+    settings = (
+        "node.id=0",
+        "process.roles=broker,controller",
+        f"listeners=PLAINTEXT://{ADDRESS},CONTROLLER://127.0.0.1:9093",
+        f"advertised.listeners=PLAINTEXT://{ADDRESS}",
+        "controller.listener.names=CONTROLLER",
+        "controller.quorum.voters=0@127.0.0.1:9093",
+        f"log.dirs={processes.folder / 'data'}",
+        "offsets.topic.replication.factor=1",
+        "transaction.state.log.replication.factor=1",
+        "transaction.state.log.min.isr=1",
+        "group.initial.rebalance.delay.ms=0",
+        "group.min.session.timeout.ms=1000",
+        f"num.partitions={PARTITIONS}",
+    )
+    file = processes.folder / "server.properties"
+    file.write_text("\n".join(settings + extra_settings))
+    java = ["java", "-Xmx1g", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{install.kafka()}/*"]
+    install.run(*java, "kafka.tools.StorageTool", "format", "-t", brokers.KAFKA_CLUSTER_ID, "-c", file)
+    processes.spawn(*java, "kafka.Kafka", file)
+    brokers.wait_for_ports(processes, [9092])
+
+
+def start_plait(processes: Processes, *extra_flags: str) -> None:
+    ready = processes.folder / "ready.json"
+    flags = ["--kafka", ADDRESS, "--native", "127.0.0.1:0", "--data", processes.folder / "data"]
+    flags += ["--kafka-default-partitions", PARTITIONS, *extra_flags]
+    processes.spawn(sys.executable, "-m", "plait", "serve", *flags, "--ready-file", ready, cwd=install.ROOT)
+    processes.wait_until(ready.exists, "the ready file")
