@@ -42,17 +42,17 @@ def rabbitmq() -> Path:
     return _conda("rmq", "rabbitmq-server", RABBITMQ_VERSION)
 
 
-def kafka() -> Path:
-    """Return the directory of Kafka's jars."""
-    folder = cache() / "kafka"
-    if not (folder / f"libs/kafka_2.13-{KAFKA_VERSION}.jar").exists():
-        print(f"installing Kafka {KAFKA_VERSION}", file=sys.stderr)
+def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory: str = "kafka") -> Path:
+    """Return the directory of the jars that these Maven artifacts of Kafka need."""
+    folder = cache() / directory
+    if not (folder / f"libs/{artifacts[0]}-{KAFKA_VERSION}.jar").exists():
+        print(f"installing {artifacts[0]} {KAFKA_VERSION}", file=sys.stderr)
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         dependencies = "".join(
             f"<dependency><groupId>org.apache.kafka</groupId><artifactId>{name}</artifactId>"
             f"<version>{KAFKA_VERSION}</version></dependency>"
-            for name in ("kafka_2.13", "kafka-tools")
+            for name in artifacts
         )
         (folder / "pom.xml").write_text(
             "<project><modelVersion>4.0.0</modelVersion><groupId>plait</groupId><artifactId>compare</artifactId>"
