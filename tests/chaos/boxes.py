@@ -53,7 +53,8 @@ class Box:
         self.disk = disk
         self.node_id = 0
         """0 until an id is assigned."""
-        self.native, self.peer, self.http, self.amqp = (f"127.0.0.1:{port}" for port in free_ports(4))
+        addresses = (f"127.0.0.1:{port}" for port in free_ports(5))
+        self.native, self.peer, self.http, self.amqp, self.kafka = addresses
         self.proxy = ""
         """The advertised peer address. See Wires."""
         self.busy = False

@@ -18,6 +18,7 @@ from plait.wire.errors import PlaitError
 from tests.chaos.boxes import Box, BoxFailed
 from tests.chaos.disks import Shelf
 from tests.chaos.events import Events
+from tests.chaos.kafka_load import KAFKA_PARTITIONS
 from tests.chaos.wires import Wires
 
 T = TypeVar("T")
@@ -70,6 +71,7 @@ class Fleet:
         self._flags = ["--initial", ",".join(box.proxy for box in self.founders)]
         self._flags += ["--dead-after-s", str(DEAD_AFTER_S), "--log-level", "debug"]
         self._flags += ["--storage-wal-file-bytes", "1MiB", "--storage-min-free-bytes", "16MiB"]
+        self._flags += ["--kafka-default-partitions", str(KAFKA_PARTITIONS)]
         for box in self.founders:
             self.launch(box)
         for box in self.founders:
@@ -78,7 +80,7 @@ class Fleet:
 
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
-        return [*self._flags, "--http", box.http, "--amqp", box.amqp]
+        return [*self._flags, "--http", box.http, "--amqp", box.amqp, "--kafka", box.kafka]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""

@@ -74,6 +74,8 @@ class Judge:
                 await trio.sleep(POLL_S)
         self._stage = "AMQP:"
         await world.amqp.check(self._tell)
+        self._stage = "Kafka:"
+        await world.kafka.check(self._tell)
         world.emptied.set()
         self._stage = "clients do not leave"
         for machine in world.machines:
@@ -124,6 +126,7 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.wishes.name)
             await client.delete(world.wishes.dead_name)
             await client.delete(world.amqp.name)
+            await client.delete(world.kafka.name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)
 

@@ -3,6 +3,7 @@
     c1 c2 c3  the programs of tests/history, checked by the same ledgers as in the simulator
     probes    publish to every partition continuously, to measure outages
     amqp      see amqp_load.py
+    kafka     see kafka_load.py
 
 Each round has its own topic and queue, which bounds the size of the ledgers.
 """
@@ -21,6 +22,7 @@ from plait.client.producer import Producer
 from plait.wire.errors import PlaitError
 from tests.chaos.amqp_load import AmqpLoad
 from tests.chaos.events import Events
+from tests.chaos.kafka_load import KafkaLoad
 from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
@@ -124,6 +126,7 @@ class Round:
         self.wishes = DeliveryLedger(f"wishes-{number}", events.break_promise)
         self.wishes.expired_dead_letters = number % 2 == 0
         self.amqp = AmqpLoad(f"amqp-{number}", events)
+        self.kafka = KafkaLoad(f"kafka-{number}", events)
         self.processed: dict[int, int] = {}
         self.grown = 0
         self.sharing = Sharing(events.break_promise)

@@ -1,0 +1,101 @@
+"""The Kafka load of one round: an idempotent confluent-kafka producer, and a consumer for each group protocol.
+
+Every confirmed record must reach both consumers, at the offset that the producer was told and at no other.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import closing
+
+import trio
+from confluent_kafka import Consumer, KafkaError, Message, Producer
+
+from tests.chaos.events import Events
+
+PAUSE_S = 0.05
+"""Between two records."""
+PROTOCOLS = ("classic", "consumer")
+KAFKA_PARTITIONS = 3
+
+Position = tuple[int, int]
+"""A partition and an offset."""
+
+
+class KafkaLoad:
+    def __init__(self, name: str, events: Events) -> None:
+        self.name = name
+        """Of the topic."""
+        self.confirmed: dict[bytes, Position] = {}
+        self._received: dict[str, set[tuple[bytes, Position]]] = {protocol: set() for protocol in PROTOCOLS}
+        self._failed: list[str] = []
+        self._events = events
+        self._stop_producing, self._stop_consuming = threading.Event(), threading.Event()
+        self._flushed = trio.Event()
+
+    def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
+        quiet = logging.Logger("librdkafka", logging.CRITICAL)  # it logs every refused connection
+        settings = {"bootstrap.servers": ",".join(addresses), "logger": quiet}
+        nursery.start_soon(self._run, self._stop_producing, self._flushed, self._produce, settings)
+        for protocol in PROTOCOLS:
+            nursery.start_soon(self._run, self._stop_consuming, trio.Event(), self._consume, settings, protocol)
+
+    async def check(self, tell: Callable[[str], None]) -> None:
+        """Stop producing, and wait until both groups have every confirmed record. `tell` gets the progress."""
+        self._stop_producing.set()
+        tell("the producer waits for responses")
+        await self._flushed.wait()
+        confirmed = set(self.confirmed.items())
+        for protocol, received in self._received.items():
+            while missing := confirmed - received:
+                tell(f"{min(missing)} is lost for the {protocol} group, as one of {len(missing)} records")
+                await trio.sleep(PAUSE_S)
+            if extra := received - confirmed:
+                self._events.break_promise(f"a Kafka record stands at an unconfirmed offset: {min(extra)}")
+        self._stop_consuming.set()
+        if self._failed:
+            self._events.break_promise(f"the Kafka producer did not retry {self._failed[0]}")
+        if not confirmed:
+            self._events.break_promise("no Kafka record was confirmed")
+
+    async def _run(
+        self, stop: threading.Event, ended: trio.Event, work: Callable[..., None], *arguments: object
+    ) -> None:
+        try:
+            await trio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)
+        finally:
+            stop.set()
+            ended.set()
+
+    def _produce(self, settings: dict[str, object]) -> None:
+        producer = Producer(settings | {"enable.idempotence": True, "delivery.timeout.ms": 0})
+        for number in itertools.count():
+            if self._stop_producing.wait(PAUSE_S):
+                break
+            value = f"{self.name}/{number}".encode()
+            producer.produce(self.name, value, partition=number % KAFKA_PARTITIONS, on_delivery=self._delivered)
+            producer.poll(0)
+        while producer.flush(PAUSE_S) and not self._stop_consuming.is_set():
+            pass
+
+    def _delivered(self, error: KafkaError | None, record: Message) -> None:
+        if error:
+            self._failed.append(str(error))
+        else:
+            self.confirmed[record.value()] = record.partition(), record.offset()
+
+    def _consume(self, settings: dict[str, object], protocol: str) -> None:
+        group = {"group.id": f"{self.name}-{protocol}", "group.protocol": protocol}
+        group |= {"auto.offset.reset": "earliest", "allow.auto.create.topics": True}
+        with closing(Consumer(settings | group)) as consumer:
+            consumer.subscribe([self.name])
+            while not self._stop_consuming.is_set():
+                if (record := consumer.poll(PAUSE_S)) is None:
+                    continue
+                if error := record.error():
+                    self._events.reached(f"Kafka {error.name()}")
+                else:
+                    self._received[protocol].add((record.value(), (record.partition(), record.offset())))
