@@ -7,6 +7,7 @@
 # Clients inside the Compose network use node1:4150, node2:4250 or node3:4350. They cannot reach the advertised
 # addresses, so they stay on one node, which forwards their requests.
 # RabbitMQ clients use 127.0.0.1:5672, :5772 or :5872 on the host, and port 5672 of any node inside the network.
+# Kafka clients use 127.0.0.1:9092, :9192 or :9292 on the host, and port 19092 of any node inside the network.
 #
 # Clients are not authenticated, so the ports are published on loopback only. The default cluster secret is for
 # evaluation: set PLAIT_CLUSTER_SECRET in the environment or in .env to replace it.
@@ -39,6 +40,8 @@ x-settings: &settings
   PLAIT_CLUSTER_SECRET: ${PLAIT_CLUSTER_SECRET:-only for trying things out}
   PLAIT_PEER: 0.0.0.0:4151
   PLAIT_AMQP: 0.0.0.0:5672
+  PLAIT_KAFKA: 0.0.0.0:9092
+  PLAIT_KAFKA_INTERNAL: 0.0.0.0:19092
   PLAIT_HTTP: 0.0.0.0:4152
   PLAIT_INSECURE: "true"
 
@@ -50,10 +53,12 @@ services:
       PLAIT_ADVERTISE_PEER: node1:4151
       PLAIT_NATIVE: 0.0.0.0:${NODE1_PORT:-4150}
       PLAIT_ADVERTISE_NATIVE: 127.0.0.1:${NODE1_PORT:-4150}
+      PLAIT_ADVERTISE_KAFKA: 127.0.0.1:${NODE1_KAFKA_PORT:-9092}
       PLAIT_SERVER: 127.0.0.1:${NODE1_PORT:-4150}
     ports:
       - "127.0.0.1:${NODE1_PORT:-4150}:${NODE1_PORT:-4150}"
       - "127.0.0.1:${NODE1_AMQP_PORT:-5672}:5672"
+      - "127.0.0.1:${NODE1_KAFKA_PORT:-9092}:9092"
     volumes: ["node1:/data"]
 
   node2:
@@ -63,10 +68,12 @@ services:
       PLAIT_ADVERTISE_PEER: node2:4151
       PLAIT_NATIVE: 0.0.0.0:${NODE2_PORT:-4250}
       PLAIT_ADVERTISE_NATIVE: 127.0.0.1:${NODE2_PORT:-4250}
+      PLAIT_ADVERTISE_KAFKA: 127.0.0.1:${NODE2_KAFKA_PORT:-9192}
       PLAIT_SERVER: 127.0.0.1:${NODE2_PORT:-4250}
     ports:
       - "127.0.0.1:${NODE2_PORT:-4250}:${NODE2_PORT:-4250}"
       - "127.0.0.1:${NODE2_AMQP_PORT:-5772}:5672"
+      - "127.0.0.1:${NODE2_KAFKA_PORT:-9192}:9092"
     volumes: ["node2:/data"]
 
   node3:
@@ -76,10 +83,12 @@ services:
       PLAIT_ADVERTISE_PEER: node3:4151
       PLAIT_NATIVE: 0.0.0.0:${NODE3_PORT:-4350}
       PLAIT_ADVERTISE_NATIVE: 127.0.0.1:${NODE3_PORT:-4350}
+      PLAIT_ADVERTISE_KAFKA: 127.0.0.1:${NODE3_KAFKA_PORT:-9292}
       PLAIT_SERVER: 127.0.0.1:${NODE3_PORT:-4350}
     ports:
       - "127.0.0.1:${NODE3_PORT:-4350}:${NODE3_PORT:-4350}"
       - "127.0.0.1:${NODE3_AMQP_PORT:-5872}:5672"
+      - "127.0.0.1:${NODE3_KAFKA_PORT:-9292}:9092"
     volumes: ["node3:/data"]
 
 volumes:

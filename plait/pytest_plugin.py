@@ -51,11 +51,14 @@ sys.exit(main())
 class BrokerProcess:
     """The broker subprocess shared by a test session."""
 
-    def __init__(self, process: subprocess.Popen[bytes], address: str, log: Path, amqp: str = "") -> None:
+    def __init__(
+        self, process: subprocess.Popen[bytes], address: str, log: Path, amqp: str = "", kafka: str = ""
+    ) -> None:
         self.process = process
         self.address = address
         """The native protocol's address, as "host:port"."""
         self.amqp_address = amqp
+        self.kafka_address = kafka
         self._log = log
 
     def assert_runs(self) -> None:
@@ -67,13 +70,21 @@ class BrokerProcess:
 class PlaitBroker:
     """The value of the `plait_broker` fixture: a broker address and an empty namespace."""
 
-    def __init__(self, address: str, namespace: str, amqp: str = "") -> None:
+    def __init__(self, address: str, namespace: str, amqp: str = "", kafka: str = "") -> None:
         self.address = address
         """The native protocol's address, as "host:port"."""
         self.namespace = namespace
         """This test's private namespace. Its topics and queues are deleted after the test."""
         self.amqp_url = f"amqp://guest:guest@{amqp}/{namespace}"
         """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
+        self._kafka_address = kafka
+        self._used_kafka = False
+
+    @property
+    def kafka_address(self) -> str:
+        """The bootstrap address for Kafka clients. They use the default namespace, which is emptied afterwards."""
+        self._used_kafka = True
+        return self._kafka_address
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""
@@ -114,9 +125,12 @@ def plait_broker(plait_broker_process: BrokerProcess) -> Iterator[PlaitBroker]:
     """A running broker with an empty namespace for this test."""
     plait_broker_process.assert_runs()
     namespace = f"test-{os.urandom(6).hex()}"
-    yield PlaitBroker(plait_broker_process.address, namespace, plait_broker_process.amqp_address)
+    gateways = plait_broker_process.amqp_address, plait_broker_process.kafka_address
+    yield (broker := PlaitBroker(plait_broker_process.address, namespace, *gateways))
     plait_broker_process.assert_runs()
     _clean_up(plait_broker_process.address, namespace)
+    if broker._used_kafka:
+        _clean_up(plait_broker_process.address, "")
 
 
 def _start(folder: Path) -> BrokerProcess:
@@ -131,6 +145,7 @@ def _start(folder: Path) -> BrokerProcess:
     path = os.pathsep.join(part for part in (home, os.environ.get("PYTHONPATH", "")) if part)
     options = ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready)]
     options += ["--amqp", "127.0.0.1:0", "--max-record-bytes", "1MiB"]  # AMQP would raise the default
+    options += ["--kafka", "127.0.0.1:0"]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *options],
@@ -147,7 +162,7 @@ def _start(folder: Path) -> BrokerProcess:
             raise RuntimeError(f"the broker for the tests did not start (code {code}):\n{_tail(log)}")
         time.sleep(READY_POLL_S)
     addresses = json.loads(ready.read_text())
-    return BrokerProcess(process, addresses["native"], log, addresses["amqp"])
+    return BrokerProcess(process, addresses["native"], log, addresses["amqp"], addresses["kafka"])
 
 
 def _environment() -> dict[str, str]:
@@ -201,6 +216,7 @@ def _clean_up(address: str, namespace: str) -> None:
             core.request(Delete(0, item["name"]), "delete")
         if core.pending:
             round_trip(connection)
-        core.request(DeleteNamespace(0, namespace), "delete")
-        with suppress(InUse):  # a client of the test is still running
-            round_trip(connection)
+        if namespace:  # the default one cannot be deleted
+            core.request(DeleteNamespace(0, namespace), "delete")
+            with suppress(InUse):  # a client of the test is still running
+                round_trip(connection)

@@ -2,7 +2,7 @@
 #
 # First set the image name below and the cluster secret in secret.yaml.
 # Clients connect to plait:4150 and discover the nodes as plait-N.plait-nodes.NAMESPACE.svc:4150.
-# RabbitMQ clients connect to plait:5672.
+# RabbitMQ clients connect to plait:5672, and Kafka clients to plait:9092.
 # Any pod can connect without authentication (--insecure). Only Plait's own pods can reach the peer port.
 ---
 apiVersion: v1
@@ -31,6 +31,7 @@ spec:
   ports:
     - {name: native, port: 4150, targetPort: native}
     - {name: amqp, port: 5672, targetPort: amqp}
+    - {name: kafka, port: 9092, targetPort: kafka}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -56,6 +57,7 @@ spec:
     - ports:
         - {protocol: TCP, port: native}
         - {protocol: TCP, port: amqp}
+        - {protocol: TCP, port: kafka}
         - {protocol: TCP, port: http}
     - from:
         - podSelector:
@@ -109,6 +111,8 @@ spec:
             - --peer=0.0.0.0:4151
             - --advertise-peer=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:4151
             - --amqp=0.0.0.0:5672
+            - --kafka=0.0.0.0:9092
+            - --advertise-kafka=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:9092
             - --http=0.0.0.0:4152
             # These three bootstrap the cluster; additional replicas join it
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
@@ -125,6 +129,7 @@ spec:
           ports:
             - {name: native, containerPort: 4150}
             - {name: amqp, containerPort: 5672}
+            - {name: kafka, containerPort: 9092}
             - {name: peer, containerPort: 4151}
             - {name: http, containerPort: 4152}
           startupProbe:

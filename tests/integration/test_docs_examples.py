@@ -49,6 +49,8 @@ def run_as_program(source: str, broker: PlaitBroker) -> None:
     """Run a block against the test broker. It may use top-level await or define main()."""
     source = source.replace('"127.0.0.1:4150"', f'"{broker.address}", namespace="{broker.namespace}"')
     source = source.replace("amqp://guest:guest@127.0.0.1:5672/", broker.amqp_url)
+    if "127.0.0.1:9092" in source:
+        source = source.replace("127.0.0.1:9092", broker.kafka_address)
     code = compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
     names: dict[str, Any] = {"__name__": "example"}
     if code.co_flags & inspect.CO_COROUTINE:

@@ -10,6 +10,7 @@ from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
 
 import plait
 from plait.pytest_plugin import PlaitBroker
@@ -119,3 +120,10 @@ def wait_until_gone(pid: int) -> None:
     while subprocess.run(command, capture_output=True).stdout.strip()[:1] not in (b"", b"Z"):  # Z: not yet reaped
         assert time.monotonic() < deadline_s, f"the broker {pid} is still there"
         time.sleep(0.02)
+
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_kafka_clients_start_each_test_with_no_topics(plait_broker: PlaitBroker, run: int) -> None:
+    admin = AdminClient({"bootstrap.servers": plait_broker.kafka_address})
+    assert admin.list_topics(timeout=30).topics == {}
+    admin.create_topics([NewTopic("orders", 1)])["orders"].result(30)

@@ -57,7 +57,10 @@ def test_each_node_is_an_initial_member_at_its_advertised_address(number: int, n
     assert COMPOSE["services"][node]["ports"] == [
         f"127.0.0.1:${{NODE{number}_PORT:-{found.native_advertised[1]}}}:${{NODE{number}_PORT:-{found.native[1]}}}",
         f"127.0.0.1:${{NODE{number}_AMQP_PORT:-{5572 + 100 * number}}}:5672",
+        f"127.0.0.1:${{NODE{number}_KAFKA_PORT:-{8992 + 100 * number}}}:9092",
     ]
+    assert variables(node)["PLAIT_KAFKA"] == "0.0.0.0:9092"
+    assert variables(node)["PLAIT_ADVERTISE_KAFKA"] == f"127.0.0.1:{8992 + 100 * number}"
     assert variables(node)["PLAIT_AMQP"] == "0.0.0.0:5672"
     assert found.http == ("0.0.0.0", 4152)
     assert found.peer == ("0.0.0.0", 4151)
