@@ -68,8 +68,8 @@ WILDCARD_HOSTS = ("0.0.0.0", "::")
 
 KAFKA_PORT = 9092
 AMQP_PORT = 5672
-AMQP_RECORD_BYTES = 17 << 20
-"""The default record size limit with AMQP: RabbitMQ's 16 MiB for the body, and room for the properties."""
+GATEWAY_RECORD_BYTES = 17 << 20
+"""The default record size limit with AMQP or Kafka: RabbitMQ's 16 MiB for the body, and room for properties."""
 
 Address = tuple[str, int]
 HTTP = "http"
@@ -456,7 +456,8 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     from replication.storage.settings import StorageSettings
 
     addresses = plan.addresses
-    record_bytes = settings.max_record_bytes or (AMQP_RECORD_BYTES if addresses.amqp else MAX_RECORD_BYTES)
+    has_gateway = addresses.amqp or addresses.kafka
+    record_bytes = settings.max_record_bytes or (GATEWAY_RECORD_BYTES if has_gateway else MAX_RECORD_BYTES)
     storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
     if settings.storage.min_free_bytes is not None:
         low, critical = space_thresholds(settings.storage.min_free_bytes)

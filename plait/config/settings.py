@@ -272,7 +272,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[int, Meta(ge=1, le=64 << 20)] | None,
         Meta(
             description="Maximum record size",
-            extra={"unit": "bytes", "shape": "SIZE", "default": "1MiB, or 17MiB with AMQP"},
+            extra={"unit": "bytes", "shape": "SIZE", "default": "1MiB, or 17MiB with AMQP or Kafka"},
         ),
     ] = None
     connections_max: Annotated[
