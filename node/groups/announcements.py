@@ -15,6 +15,7 @@ from typing import Any
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import ACCOUNTING_FEATURE
 from cluster.placement.leader_lookup import Leader, LeaderTable
+from node.groups.missing_listeners import MissingListener
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
@@ -58,12 +59,14 @@ class Announcements(Actor):
         self._led: dict[int, int] = {}  # term by group
         self._leaders = LeaderTable()
         self._outboxes: dict[int, _Outbox] = {}
+        self._missing: dict[str, MissingListener] = {}  # by this node's listener
         peers.serve(CHANNEL, self._on_announcement)
         peers.on_node.append(self._node_changed)
 
     def advertise(self, listener: str, address: Address) -> None:
         """Announce the address at which clients reach one of this node's listeners."""
         self._addresses[self.node_id][listener] = address
+        self._missing[listener] = MissingListener(listener)
         self._outboxes.clear()
         self._schedule()
 
@@ -104,6 +107,7 @@ class Announcements(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Send each peer what it lacks, with one announcement in flight per peer."""
+        self._check_listeners()
         if self._catalogue.features < ACCOUNTING_FEATURE:
             self._schedule(TIMEOUT_MS)
             return
@@ -113,6 +117,17 @@ class Announcements(Actor):
                 outbox = self._outboxes[node] = _Outbox(dict.fromkeys(self._led))
             if outbox.due and not outbox.in_flight:
                 self._send(node, outbox)
+
+    def _check_listeners(self) -> None:
+        now_ms = self.host.clock.monotonic_ns() // 1_000_000
+        for listener, missing in self._missing.items():
+            names = [
+                f"{node.node_id} ({node.name})"
+                for node in self._catalogue.nodes()
+                if self.is_up(node.node_id) and not self.address(node.node_id, listener)
+            ]
+            if wait_ms := missing.update(names, now_ms):
+                self._schedule(wait_ms)
 
     def _send(self, node: int, outbox: _Outbox) -> None:
         groups = list(islice(outbox.groups, LEADERSHIPS_MAX))
