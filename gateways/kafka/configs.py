@@ -1,4 +1,4 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Broker configs are read-only."""
+"""Lists, describes and alters configs. Broker configs are read-only."""
 
 from __future__ import annotations
 
@@ -7,13 +7,19 @@ from typing import Any
 
 from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError
-from gateways.kafka.schemas.configs import ALTER_CONFIGS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS
+from gateways.kafka.options import LISTENERS
+from gateways.kafka.schemas.configs import (
+    ALTER_CONFIGS,
+    DESCRIBE_CONFIGS,
+    INCREMENTAL_ALTER_CONFIGS,
+    LIST_CONFIG_RESOURCES,
+)
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import CONFIGS, TopicConfigs, Type
 from gateways.kafka.topics import Topics
 from node.broker import TopicView
 
-TOPIC, BROKER = 2, 4
+TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
 TOPIC_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE = 1, 4, 5
 SET, DELETE, APPEND, SUBTRACT = range(4)
@@ -28,6 +34,25 @@ BROKER_SYNONYMS = {
 """Broker configs that give the default of a topic config."""
 
 Changes = Mapping[str, str | None]
+
+
+async def list_config_resources(request: Request) -> Response:
+    topology, known = request.broker.topology, {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}
+    kinds = set(request.body.resource_types or known) if request.version else {CLIENT_METRICS}
+    if not kinds <= known:
+        raise KafkaError(Code.UNSUPPORTED_VERSION, f"resource type {min(kinds - known)} has no configs")
+    await AdminRequest(request).call(topology.refresh)
+    names = {
+        TOPIC: [topic.name for topic in topology.topics()],
+        BROKER: [str(each.node_id) for each in topology.endpoints(request.session.options.listener)],
+    }
+    return {
+        "config_resources": [
+            {"resource_name": name, "resource_type": kind}
+            for kind in sorted(kinds)
+            for name in names.get(kind, ())
+        ]
+    }
 
 
 async def describe_configs(request: Request) -> Response:
@@ -60,7 +85,14 @@ def _broker_entries(request: Request, name: str) -> list[Response]:
             Code.INVALID_REQUEST, f"this is broker {topology.node_id}, not {name!r:.100}; ask that one"
         )
     defaults = TopicConfigs(None, request.broker.limits.max_record_bytes)
+    listeners = [
+        f"{listener.upper()}://{f'[{each.host}]' if ':' in each.host else each.host}:{each.port}"
+        for listener in LISTENERS
+        for each in topology.endpoints(listener)
+        if each.node_id == topology.node_id
+    ]
     values = {
+        "advertised.listeners": (Type.LIST, ",".join(listeners)),
         "auto.create.topics.enable": (Type.BOOLEAN, str(options.auto_create_topics).lower()),
         "broker.id": (Type.INT, name),
         "default.replication.factor": (Type.INT, str(topology.default_replicas())),
@@ -125,12 +157,12 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
         if operation == DELETE:
             changes[name] = None
         elif operation in (APPEND, SUBTRACT):
-            current = configs.overrides().get(name) or configs.default(name)
+            current = configs.overrides().get(name, configs.default(name))
             if CONFIGS[name].kind is not Type.LIST:
                 raise KafkaError(Code.INVALID_CONFIG, f"config {name} is not a list; set it instead")
             old, given = ([item.strip() for item in text.split(",")] for text in (current, each.value))
             items = old + given if operation == APPEND else [item for item in old if item not in given]
-            changes[name] = ",".join(dict.fromkeys(items))
+            changes[name] = ",".join(dict.fromkeys(filter(None, items)))
         elif operation != SET:
             raise KafkaError(Code.INVALID_REQUEST, f"config operation {operation} is unknown")
     return changes
@@ -150,6 +182,7 @@ def _identify(resource: Any) -> dict[str, Hashable]:
 
 
 HANDLERS: Handlers = {
+    LIST_CONFIG_RESOURCES: list_config_resources,
     DESCRIBE_CONFIGS: describe_configs,
     ALTER_CONFIGS: alter_configs,
     INCREMENTAL_ALTER_CONFIGS: incremental_alter_configs,

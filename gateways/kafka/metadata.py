@@ -1,4 +1,4 @@
-"""Metadata with automatic topic creation, FindCoordinator and DescribeCluster."""
+"""Metadata with automatic topic creation, DescribeTopicPartitions, FindCoordinator and DescribeCluster."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import trio
 
 from gateways.kafka.errors import Code, KafkaError, Scope
 from gateways.kafka.schema import NO_UUID
-from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, FIND_COORDINATOR, METADATA
+from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, DESCRIBE_TOPIC_PARTITIONS, FIND_COORDINATOR, METADATA
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, unconfirmed_error
 from node.broker import TopicView
@@ -18,6 +18,8 @@ AUTO_CREATE_MAX = 32
 """Maximum topics that one request creates. The client asks again for the others."""
 AUTO_CREATE_S = 3.0
 """How long a request waits for the topics that it creates."""
+PAGE_PARTITIONS_MAX = 2_000
+"""Maximum partitions in one response to DescribeTopicPartitions, as in Kafka."""
 COORDINATOR_SCOPES = {0: Scope.GROUP, 1: Scope.TRANSACTION}
 """The supported key types of FindCoordinator."""
 BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS = 1, 2
@@ -40,7 +42,8 @@ async def metadata(request: Request) -> Response:
     failures: dict[str | bytes, Exception] = {}
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
-    described = [_describe(request, topic) for topic in topology.topics()] if everything else []
+    with_rights = body.include_topic_authorized_operations
+    described = [_describe(request, topic, with_rights) for topic in topology.topics()] if everything else []
     for key in keys:
         try:
             if topics.get(key) is None:
@@ -48,7 +51,7 @@ async def metadata(request: Request) -> Response:
                     check_new_name(key)
                 if key in failures or not is_current:
                     raise failures.get(key) or unconfirmed_error()
-            described.append(_describe(request, topics.find(key)))
+            described.append(_describe(request, topics.find(key), with_rights))
         except (KafkaError, PlaitError) as error:
             identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
             described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
@@ -80,10 +83,41 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
     return failures
 
 
-def _describe(request: Request, topic: TopicView) -> Response:
+async def describe_topic_partitions(request: Request) -> Response:
+    """Describe one page of partitions, in order of topic name. A request without names asks for all topics."""
+    body, topics = request.body, request.session.state(Topics)
+    is_current = await topics.refresh()
+    names = {each.name for each in body.topics or request.broker.topology.topics()}
+    first_name, first = (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
+    if first < 0 or (body.cursor and body.topics and first_name not in names):
+        return {"topics": [{"name": name, "error_code": Code.INVALID_REQUEST} for name in sorted(names)]}
+    room = max(1, min(body.response_partition_limit, PAGE_PARTITIONS_MAX))
+    described: list[Response] = []
+    for name in sorted(name for name in names if name >= first_name):
+        start = first if name == first_name else 0
+        if not room:
+            return {"topics": described, "next_cursor": {"topic_name": name, "partition_index": start}}
+        try:
+            if not is_current and topics.get(name) is None:
+                raise unconfirmed_error()
+            topic = topics.find(name)
+        except (KafkaError, PlaitError) as error:
+            described.append({"name": name, "error_code": request.code(error)})
+            continue
+        page = _describe(request, topic, True, slice(start, start + room))
+        for partition in page["partitions"]:  # Raft has no such replicas
+            partition |= {"eligible_leader_replicas": [], "last_known_elr": []}
+        described.append(page)
+        if start + room < topic.partitions:
+            return {"topics": described, "next_cursor": {"topic_name": name, "partition_index": start + room}}
+        room -= len(page["partitions"])
+    return {"topics": described}
+
+
+def _describe(request: Request, topic: TopicView, with_rights: bool, page: slice | None = None) -> Response:
     topology, topics = request.broker.topology, request.session.state(Topics)
     partitions = []
-    for number in range(topic.partitions):
+    for number in range(topic.partitions)[page or slice(None)]:
         leader, epoch = topics.leader(topic, number)
         replicas = topology.replicas(topic, number)
         partitions.append(
@@ -98,7 +132,7 @@ def _describe(request: Request, topic: TopicView) -> Response:
             }
         )
     described: Response = {"name": topic.name, "topic_id": topics.uuid(topic), "partitions": partitions}
-    if request.body.include_topic_authorized_operations:
+    if with_rights:
         granted = sum(TOPIC_OPERATIONS[right] for right in topology.rights(topic.name))
         described["topic_authorized_operations"] = granted | DESCRIBE | DESCRIBE_CONFIGS
     return described
@@ -152,4 +186,9 @@ def _coordinator(request: Request, key: str) -> Response:
         return {"error_code": code, "error_message": message, "node_id": NO_NODE, "port": -1}
 
 
-HANDLERS: Handlers = {METADATA: metadata, FIND_COORDINATOR: find_coordinator, DESCRIBE_CLUSTER: describe_cluster}
+HANDLERS: Handlers = {
+    METADATA: metadata,
+    DESCRIBE_TOPIC_PARTITIONS: describe_topic_partitions,
+    FIND_COORDINATOR: find_coordinator,
+    DESCRIBE_CLUSTER: describe_cluster,
+}

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+LISTENERS = ("kafka", "kafka_internal")
+
 
 @dataclass(frozen=True, slots=True)
 class KafkaOptions:

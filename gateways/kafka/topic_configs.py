@@ -1,6 +1,8 @@
 """Translates between Kafka's topic configs and Plait's topic settings.
 
 A config that a client sets is also kept in the topic's `attributes`, so that it is described as it was given.
+An empty `cleanup.policy` keeps every record. Plait expresses that as deletion without retention limits, so the
+retention configs then exist only in the attributes.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ LONG_MAX = 2**63 - 1
 BATCH_OVERHEAD_BYTES = 1_024
 """How far `max.message.bytes` may exceed the broker's record limit, because Kafka counts the batch header too."""
 _DEFAULTS = TopicSettings()
+_NO_CLEANUP = {"cleanup": "delete", "retention_ms": None, "retention_bytes": None}
 
 
 class Type(IntEnum):
@@ -75,6 +78,8 @@ def _show_limit(value: int | None) -> str:
 
 
 def _cleanup(text: str) -> str:
+    if not text:
+        return ""
     return ",".join(sorted({_one_of("compact", "delete")(each.strip()) for each in text.split(",")}))
 
 
@@ -132,6 +137,10 @@ class TopicConfigs:
     def __init__(self, topic: TopicView | None, record_limit_bytes: int) -> None:
         self._settings = _DEFAULTS if topic is None else topic.settings
         self._record_limit_bytes = record_limit_bytes
+        policy = (self._settings.attributes or {}).get(ATTRIBUTE_PREFIX + "cleanup.policy")
+        self._has_no_cleanup = policy == "" and all(
+            getattr(self._settings, setting, "") == value for setting, value in _NO_CLEANUP.items()
+        )
 
     def default(self, name: str) -> str:
         config = _config(name)
@@ -144,9 +153,10 @@ class TopicConfigs:
         found, attributes = {}, self._settings.attributes or {}
         for name, config in CONFIGS.items():
             given = attributes.get(ATTRIBUTE_PREFIX + name)
-            if isinstance(given, str) and self._is_in_effect(name, given):
+            is_suspended = self._has_no_cleanup and config.setting in _NO_CLEANUP
+            if isinstance(given, str) and (is_suspended or self._is_in_effect(name, given)):
                 found[name] = given
-            elif config.setting:
+            elif config.setting and not is_suspended:
                 default = getattr(_DEFAULTS, config.setting)
                 if (value := getattr(self._settings, config.setting, default)) != default:
                     found[name] = config.show(value)
@@ -155,6 +165,10 @@ class TopicConfigs:
     def to_settings(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
         """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
         settings, attributes = {}, dict(self._settings.attributes or {})
+        if changes and (self._has_no_cleanup or "cleanup.policy" in changes):
+            current = self.overrides()
+            related = {name: current.get(name) for name, each in CONFIGS.items() if each.setting in _NO_CLEANUP}
+            changes = {**related, **changes}
         for name, text in changes.items():
             setting = _config(name).setting
             if text is None:
@@ -165,6 +179,8 @@ class TopicConfigs:
                 attributes[ATTRIBUTE_PREFIX + name] = text.strip()
             if setting:
                 settings[setting] = value
+        if settings.get("cleanup") == "":
+            settings |= _NO_CLEANUP
         return settings | ({"attributes": attributes} if changes else {})
 
     def _is_in_effect(self, name: str, text: str) -> bool:

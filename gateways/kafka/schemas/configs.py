@@ -1,7 +1,25 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
+"""ListConfigResources, DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
 
 from gateways.kafka.errors import Scope
 from gateways.kafka.schema import Api
+
+LIST_CONFIG_RESOURCES = Api(
+    74,
+    "ListConfigResources",
+    "0-1",
+    flexible=0,
+    scope=Scope.CLUSTER,
+    request="""
+        resource_types []int8 1+
+    """,
+    response="""
+        throttle_time_ms int32
+        error_code int16
+        config_resources []
+            resource_name string
+            resource_type int8 1+ =16
+    """,
+)
 
 DESCRIBE_CONFIGS = Api(
     32,

@@ -1,4 +1,4 @@
-"""Metadata, FindCoordinator and DescribeCluster."""
+"""Metadata, DescribeTopicPartitions, FindCoordinator, DescribeCluster and ElectLeaders."""
 
 from gateways.kafka.errors import Scope
 from gateways.kafka.schema import Api
@@ -41,6 +41,44 @@ METADATA = Api(
             topic_authorized_operations int32 8+ =-2147483648
         cluster_authorized_operations int32 8-10 =-2147483648
         error_code int16 13+
+    """,
+)
+
+DESCRIBE_TOPIC_PARTITIONS = Api(
+    75,
+    "DescribeTopicPartitions",
+    "0",
+    flexible=0,
+    scope=Scope.ADMIN,
+    request="""
+        topics []
+            name string
+        response_partition_limit int32 =2000
+        cursor {}?
+            topic_name string
+            partition_index int32
+    """,
+    response="""
+        throttle_time_ms int32
+        topics []
+            error_code int16
+            name string?
+            topic_id uuid
+            is_internal bool
+            partitions []
+                error_code int16
+                partition_index int32
+                leader_id int32
+                leader_epoch int32 =-1
+                replica_nodes []int32
+                isr_nodes []int32
+                eligible_leader_replicas []int32?
+                last_known_elr []int32?
+                offline_replicas []int32
+            topic_authorized_operations int32 =-2147483648
+        next_cursor {}?
+            topic_name string
+            partition_index int32
     """,
 )
 
@@ -97,5 +135,30 @@ DESCRIBE_CLUSTER = Api(
             rack string?
             is_fenced bool 2+
         cluster_authorized_operations int32 =-2147483648
+    """,
+)
+
+ELECT_LEADERS = Api(
+    43,
+    "ElectLeaders",
+    "0-2",
+    flexible=2,
+    scope=Scope.ADMIN,
+    request="""
+        election_type int8 1+
+        topic_partitions []?
+            topic string
+            partitions []int32
+        timeout_ms int32 =60000
+    """,
+    response="""
+        throttle_time_ms int32
+        error_code int16 1+
+        replica_election_results []
+            topic string
+            partition_result []
+                partition_id int32
+                error_code int16
+                error_message string?
     """,
 )

@@ -1,12 +1,19 @@
 """Metadata, coordinators, advertised addresses and automatic topic creation."""
 
+import re
 import socket
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from gateways.kafka.errors import Code
-from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, FIND_COORDINATOR, METADATA
+from gateways.kafka.schemas.metadata import (
+    DESCRIBE_CLUSTER,
+    DESCRIBE_TOPIC_PARTITIONS,
+    ELECT_LEADERS,
+    FIND_COORDINATOR,
+    METADATA,
+)
 from plait.config.settings import Settings
 from plait.serve import find_addresses
 from tests.integration.amqp.broker import wait_until
@@ -56,6 +63,32 @@ def test_a_queue_is_found_by_name_but_not_listed(broker, raw, name):
     assert [each for each in listed if each.startswith((name, "plait."))] == [f"{name}-topic"]
 
 
+@pytest.mark.parametrize("limit", [1, 2, 3, 2_000])
+def test_pages_cover_each_partition_once(broker, raw, name, limit):
+    with broker.native() as client:
+        client.topic(f"{name}-a", partitions=3)
+        client.topic(f"{name}-c", partitions=2)
+    topics, cursor, seen, errors = [{"name": f"{name}-{each}"} for each in "cba"], None, [], []
+    for _ in range(-(-5 // limit)):
+        page = raw.call(DESCRIBE_TOPIC_PARTITIONS, 0, topics=topics, response_partition_limit=limit, cursor=cursor)
+        seen += [f"{topic.name[-1]}{each.partition_index}" for topic in page.topics for each in topic.partitions]
+        errors += [(topic.name[-1], topic.error_code) for topic in page.topics if topic.error_code]
+        cursor = page.next_cursor and vars(page.next_cursor)
+    assert (seen, cursor) == (["a0", "a1", "a2", "c0", "c1"], None)
+    assert errors == [("b", Code.UNKNOWN_TOPIC_OR_PARTITION)]
+
+
+def elect(raw, topic, partitions, kind=0):
+    wanted = [{"topic": topic, "partitions": partitions}]
+    (result,) = raw.call(ELECT_LEADERS, 2, election_type=kind, topic_partitions=wanted).replica_election_results
+    return [each.error_code for each in result.partition_result]
+
+
+def test_a_led_partition_needs_no_election(raw, name):
+    describe(raw, name, create=True)
+    assert elect(raw, name, [0, 1]) == [Code.ELECTION_NOT_NEEDED, Code.UNKNOWN_TOPIC_OR_PARTITION]
+
+
 def test_coordinators_and_cluster_description(broker, raw):
     assert raw.call(FIND_COORDINATOR, 0, key="group").node_id == 1
     found = raw.call(FIND_COORDINATOR, 6, key_type=1, coordinator_keys=["a", "b"]).coordinators
@@ -98,6 +131,7 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         inside = {node.node_id: node.ready["kafka_internal"] for node in nodes[:2]}
         wait_until(lambda: view(inside[1], "sparse")[0] == inside)
         assert {leader for leader, _ in view(inside[1], "sparse")[1]} == {1, 2}
+        wait_until(lambda: re.search(r"no --kafka-internal listener.*nodes\W+3 \(", nodes[0].log.read_text()))
 
         before = wait_until(lambda: agreed("full"))
         controller.kill()
@@ -107,6 +141,9 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         for old, new in zip(before, wait_until(lambda: agreed("full")), strict=True):
             assert new == old or new[1] > old[1]
         assert [leader for leader, _ in view(survivor.bootstrap, "sparse")[1]].count(-1) == 2
+        with survivor.raw() as raw:
+            assert elect(raw, "sparse", list(range(6))).count(Code.PREFERRED_LEADER_NOT_AVAILABLE) == 2
+            assert elect(raw, "sparse", list(range(6)), 1).count(Code.ELIGIBLE_LEADERS_NOT_AVAILABLE) == 2
         controller.start()
         assert [leader for leader, _ in wait_until(lambda: agreed("sparse"))] == [leader for leader, _ in sparse]
 

@@ -1,7 +1,7 @@
 """Topics, partitions and configs through Kafka's admin clients."""
 
 import pytest
-from confluent_kafka import KafkaException, TopicCollection
+from confluent_kafka import KafkaException, Producer, TopicCollection
 from confluent_kafka.admin import (
     AdminClient,
     AlterConfigOpType,
@@ -13,7 +13,7 @@ from confluent_kafka.admin import (
 from kafka.admin import KafkaAdminClient
 
 from gateways.kafka.errors import Code
-from gateways.kafka.schemas.configs import ALTER_CONFIGS
+from gateways.kafka.schemas.configs import ALTER_CONFIGS, LIST_CONFIG_RESOURCES
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
 
 
@@ -103,9 +103,48 @@ def test_altering_configs(admin, raw, name):
     assert overrides(admin, name) == {"message.timestamp.type": "LogAppendTime"}
 
 
-def test_broker_configs_are_read_only(admin):
+def test_an_empty_cleanup_policy_suspends_retention(broker, admin, name):
+    result(admin.create_topics([NewTopic(name, 1, config={"retention.bytes": "900"})]))
+    with broker.native() as client:
+
+        def cleanup():
+            settings = client.describe(name).settings
+            return settings["cleanup"], settings["retention_ms"], settings["retention_bytes"]
+
+        result(alter(admin, name, "SUBTRACT", "cleanup.policy", "delete"))
+        result(alter(admin, name, "SET", "retention.ms", "5000"))
+        assert overrides(admin, name) == {"cleanup.policy": "", "retention.ms": "5000", "retention.bytes": "900"}
+        assert cleanup() == ("delete", None, None)
+        result(alter(admin, name, "APPEND", "cleanup.policy", "delete"))
+        assert cleanup() == ("delete", 5_000, 900)
+
+
+def test_a_topic_can_take_records_of_several_megabytes(broker, admin, name):
+    result(admin.create_topics([NewTopic(name, 1, config={"max.message.bytes": "10485760"})]))
+    producer, errors = Producer({"bootstrap.servers": broker.bootstrap, "message.max.bytes": 20_000_000}), []
+    for size_bytes in (10_000_000, 11_000_000):
+        producer.produce(
+            name, bytes(size_bytes), on_delivery=lambda error, _: errors.append(error and error.code())
+        )
+        producer.flush(30)
+    assert errors == [None, Code.MESSAGE_TOO_LARGE]
+
+
+def test_config_resources_are_topics_and_brokers(admin, raw, name):
+    def listed(*kinds):
+        found = raw.call(LIST_CONFIG_RESOURCES, 1, resource_types=kinds).config_resources
+        return {(each.resource_type, each.resource_name) for each in found}
+
+    result(admin.create_topics([NewTopic(name, 1)]))
+    assert listed() >= {(2, name), (4, "1")}
+    assert listed(4, 32) == {(4, "1")}
+    assert raw.call(LIST_CONFIG_RESOURCES, 1, resource_types=[3]).error_code == Code.UNSUPPORTED_VERSION
+
+
+def test_broker_configs_are_read_only(broker, admin):
     configs = result(admin.describe_configs([ConfigResource("broker", "1")]))
     assert configs["auto.create.topics.enable"].value == "true"
+    assert configs["advertised.listeners"].value == f"KAFKA://{broker.bootstrap}"
     assert all(each.is_read_only for each in configs.values())
 
 

@@ -1,0 +1,57 @@
+"""ElectLeaders. Plait elects leaders itself, so this only reports whether each partition has the wanted one."""
+
+from __future__ import annotations
+
+from gateways.kafka.admin_requests import AdminRequest
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.metadata import ELECT_LEADERS
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import NO_NODE, Topics
+from plait.wire.errors import PlaitError
+
+PREFERRED, UNCLEAN = 0, 1
+"""Election types."""
+
+
+async def elect_leaders(request: Request) -> Response:
+    """A request without topics asks about all of them, and is told only of partitions that need an election."""
+    body, topology = request.body, request.broker.topology
+    await AdminRequest(request, body.timeout_ms).call(topology.refresh)
+    everything = body.topic_partitions is None
+    wanted = [(each.topic, each.partitions) for each in body.topic_partitions or ()]
+    if everything:
+        wanted = [(topic.name, range(topic.partitions)) for topic in topology.topics()]
+    results = []
+    for name, numbers in wanted:
+        partitions = []
+        for number in numbers:
+            try:
+                _check_elected(request, name, number)
+            except (KafkaError, PlaitError) as error:
+                code, message = request.code(error), request.message(error)
+                partitions.append({"partition_id": number, "error_code": code, "error_message": message})
+            else:
+                if not everything:
+                    partitions.append({"partition_id": number, "error_code": Code.ELECTION_NOT_NEEDED})
+        if partitions:
+            results.append({"topic": name, "partition_result": partitions})
+    return {"replica_election_results": results}
+
+
+def _check_elected(request: Request, name: str, number: int) -> None:
+    topics, kind = request.session.state(Topics), request.body.election_type
+    if kind not in (PREFERRED, UNCLEAN):
+        raise KafkaError(Code.INVALID_REQUEST, f"election type {kind} is unknown")
+    topic = topics.find(name)
+    if not 0 <= number < topic.partitions:
+        raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{name} has no partition {number}")
+    leader, _ = topics.leader(topic, number)
+    if kind == UNCLEAN and leader == NO_NODE:
+        raise KafkaError(Code.ELIGIBLE_LEADERS_NOT_AVAILABLE, "an election needs a majority of the replicas")
+    if kind == PREFERRED and leader != next(iter(request.broker.topology.replicas(topic, number)), None):
+        raise KafkaError(
+            Code.PREFERRED_LEADER_NOT_AVAILABLE, "the preferred replica does not lead; Plait moves leaders itself"
+        )
+
+
+HANDLERS: Handlers = {ELECT_LEADERS: elect_leaders}
