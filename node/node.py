@@ -486,7 +486,7 @@ class Node:
             DirectReplies(peers, self.node_id),
             status,
             self._settings.limits,
-            Topology(metadata, environment.tasks, self._announcements),
+            Topology(metadata, environment.tasks, self._announcements, self.store),
         )
 
     def _context(self) -> PartitionContext:

@@ -340,7 +340,11 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 from gateways.kafka.server import KafkaGateway
 
                 options = KafkaOptions(
-                    name, *advertised, settings.kafka_auto_create_topics, settings.kafka_default_partitions
+                    name,
+                    *advertised,
+                    settings.kafka_auto_create_topics,
+                    settings.kafka_default_partitions,
+                    os.path.abspath(settings.data),  # noqa: ASYNC240 - reads no files
                 )
                 kafka = KafkaGateway(tls.for_clients("kafka"), node.broker, *address, limits, options)
                 gateways.append(kafka)

@@ -14,3 +14,4 @@ class KafkaOptions:
     """Where clients reach this listener. The defaults are the host and port that it is bound to."""
     auto_create_topics: bool = True
     default_partitions: int = 1
+    data_directory: str = ""

@@ -13,6 +13,7 @@ from node.groups.announcements import Address, Announcements
 from node.metadata.service import Metadata
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.storage.store import Store
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,13 +29,14 @@ class Endpoint:
 class Topology:
     """Answers without contacting another node, except in `refresh` (`Broker.topology`)."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, announcements: Announcements) -> None:
+    def __init__(self, metadata: Metadata, tasks: Tasks, announcements: Announcements, store: Store) -> None:
         self.node_id = metadata.node_id
         self.advertise = announcements.advertise
         self.is_up = announcements.is_up
         self.replicas = metadata.leader_hints.nodes_of
         self._metadata = metadata
         self._tasks = tasks
+        self._store = store
         self._announcements = announcements
 
     def refresh(self) -> Promise[None]:
@@ -75,3 +77,10 @@ class Topology:
     def controller(self, listener: str) -> int:
         """Return the node for the catalogue, like `leader`."""
         return self.leader(METADATA_GROUP, listener).node_id
+
+    def replica_bytes(self, group: int) -> int | None:
+        """Return the size of a Raft group's log on this node, or None if the node has no replica."""
+        if not self._store.has(group):
+            return None
+        statistics = self._store.log(group).statistics()
+        return statistics.segment_bytes + statistics.memory_bytes  # entries in memory are in the WAL

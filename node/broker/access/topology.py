@@ -94,6 +94,17 @@ class SessionTopology:
         topology = self._broker.topology
         return {node: topology.is_up(node) for node in topology.replicas(topic.groups[partition])}
 
+    def replica_bytes(self) -> dict[str, dict[int, int]]:
+        """Return the log size of each replica on this node, by topic and partition. Only for administrators."""
+        self._guard.require_administrator("describe a node's storage")
+        size_of = self._broker.topology.replica_bytes
+        return {
+            topic.name: {
+                number: size for number, group in enumerate(topic.groups) if (size := size_of(group)) is not None
+            }
+            for topic in self.topics()
+        }
+
     def coordinator(self, name: str, listener: str) -> int:
         self._guard.require_login()
         return self._broker.topology.coordinator(self._guard.names.qualify(name), listener)

@@ -2,7 +2,7 @@
 
 from gateways.kafka.errors import Code
 from gateways.kafka.metadata import DESCRIBE, DESCRIBE_CONFIGS, READ
-from gateways.kafka.schemas import configs, metadata, sasl, topic_admin
+from gateways.kafka.schemas import configs, log_dirs, metadata, sasl, topic_admin
 from tests.integration.kafka.broker import running_broker
 
 DENIED = Code.TOPIC_AUTHORIZATION_FAILED
@@ -30,6 +30,12 @@ def test_a_reader_sees_only_its_topics_and_changes_none(tmp_path):
         secret_id = (int.from_bytes(public.topic_id[:8]) + 1).to_bytes(8) + public.topic_id[8:]
         (secret,) = raw.call(metadata.METADATA, 12, topics=[{"topic_id": secret_id}]).topics
         assert (secret.error_code, secret.name) == (Code.UNKNOWN_TOPIC_ID, None)
+
+        storage = raw.call(log_dirs.DESCRIBE_LOG_DIRS, 5, topics=None)
+        assert (storage.error_code, storage.results) == (Code.CLUSTER_AUTHORIZATION_FAILED, [])
+        listed = raw.call(configs.LIST_CONFIG_RESOURCES, 1, resource_types=[2]).config_resources
+        assert [each.resource_name for each in listed] == ["public"]
+        assert codes(raw.call(metadata.DESCRIBE_TOPIC_PARTITIONS, 0, topics=names[:2]).topics) == [DENIED] * 2
 
         resources = [{"resource_type": 2, "resource_name": name} for name in ("public", "secret")]
         assert codes(raw.call(configs.DESCRIBE_CONFIGS, 4, resources=resources).results) == [Code.NONE, DENIED]

@@ -14,6 +14,7 @@ from kafka.admin import KafkaAdminClient
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import ALTER_CONFIGS, LIST_CONFIG_RESOURCES
+from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
 
 
@@ -128,6 +129,17 @@ def test_a_topic_can_take_records_of_several_megabytes(broker, admin, name):
         )
         producer.flush(30)
     assert errors == [None, Code.MESSAGE_TOO_LARGE]
+
+
+def test_log_dirs_give_the_size_of_each_replica(broker, admin, raw, name):
+    result(admin.create_topics([NewTopic(name, 3)]))
+    producer = Producer({"bootstrap.servers": broker.bootstrap})
+    producer.produce(name, bytes(50_500), partition=1)
+    assert producer.flush(30) == 0
+    (found,) = raw.call(DESCRIBE_LOG_DIRS, 5, topics=[{"topic": name, "partitions": [0, 1, 7]}]).results
+    assert found.log_dir == str(broker.log.parent / "data")
+    (topic,) = found.topics
+    assert {each.partition_index: each.partition_size // 10_000 for each in topic.partitions} == {0: 0, 1: 5}
 
 
 def test_config_resources_are_topics_and_brokers(admin, raw, name):
