@@ -194,6 +194,7 @@ class Login:
         if scram is None:
             raise BadRequest("no login is in progress on this connection")
         auth.check_rate(self._source, self._user)  # here, so that parallel connections get no extra guesses
+        _allow_repeated_nonce(scram, client_final)
         if not (_accepts(scram.set_client_final, client_final) and self._hash_is_valid()):
             auth.record_failure(self._source, self._user, "credentials")
             raise self._refusal()
@@ -280,6 +281,17 @@ def _import_mechanism() -> Any:
     from scramp import ScramMechanism  # type: ignore[import-untyped]  # no stubs
 
     return ScramMechanism(MECHANISM)
+
+
+def _allow_repeated_nonce(scram: Any, client_final: str) -> None:
+    """Expect the client's nonce twice if the message has that form, which old librdkafka sends.
+
+    This allows no replay: the message still has the server's nonce, and the proof covers the whole exchange.
+    """
+    nonce = str(scram.nonce)
+    repeated = nonce.removesuffix(str(scram.s_nonce)) + nonce
+    if f",r={repeated}," in client_final:
+        scram.nonce = type(scram.nonce)(repeated)
 
 
 def _accepts(step: Callable[[str], None], message: str) -> bool:

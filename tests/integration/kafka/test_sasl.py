@@ -130,6 +130,30 @@ def test_handshake_version_0_is_followed_by_bare_tokens(secured):
         assert client.call(METADATA, 1).brokers
 
 
+@pytest.mark.parametrize(
+    ("nonce", "password", "code"),
+    [
+        ("mine{}", PASSWORD, Code.NONE),
+        ("mine{}", "wrong", Code.SASL_AUTHENTICATION_FAILED),
+        ("other{}", PASSWORD, Code.SASL_AUTHENTICATION_FAILED),
+        ("minemine", PASSWORD, Code.SASL_AUTHENTICATION_FAILED),
+    ],
+)
+def test_scram_may_repeat_the_client_nonce_like_old_librdkafka(secured, name, nonce, password, code):
+    with secured.native() as admin:
+        admin.create_user(name, PASSWORD)
+    scram = ScramClient(["SCRAM-SHA-256"], name, password, c_nonce="mine")
+    with secured.raw() as client:
+        client.call(SASL_HANDSHAKE, 1, mechanism="SCRAM-SHA-256")
+        challenge = client.call(SASL_AUTHENTICATE, 2, auth_bytes=scram.get_client_first().encode())
+        scram.set_server_first(bytes(challenge.auth_bytes).decode())
+        scram.nonce = nonce.format(scram.nonce)
+        final = client.call(SASL_AUTHENTICATE, 2, auth_bytes=scram.get_client_final().encode())
+    assert final.error_code == code
+    if code == Code.NONE:
+        scram.set_server_final(bytes(final.auth_bytes).decode())
+
+
 def test_permissions_apply_and_a_new_password_disconnects(secured, name):
     with secured.native() as admin, secured.raw() as client:
         admin.create_user("ann", "ann-password")
