@@ -69,11 +69,16 @@ def _layout(request: Request, topic: Any) -> dict[str, Any]:
     _check_partitions(partitions, 1)
     if replicas == DEFAULT:
         return {"partitions": partitions}
-    replicas_max = min(len(request.broker.topology.active_nodes()), REPLICAS_MAX)
-    if not 1 <= replicas <= replicas_max:
+    if not 1 <= replicas <= REPLICAS_MAX:
         raise KafkaError(
             Code.INVALID_REPLICATION_FACTOR,
-            f"the replication factor must be from 1 to {replicas_max} in this cluster, not {replicas}",
+            f"the replication factor must be from 1 to {REPLICAS_MAX}, not {replicas}",
+        )
+    if replicas > (nodes := len(request.broker.topology.active_nodes())):
+        raise KafkaError(
+            Code.INVALID_REPLICATION_FACTOR,
+            f"replication factor {replicas} exceeds the cluster's {nodes} node{'' if nodes == 1 else 's'}; "
+            "omit it to use the cluster's default, or add nodes",
         )
     return {"partitions": partitions, "replicas": replicas}
 

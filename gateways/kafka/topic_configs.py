@@ -92,9 +92,14 @@ def _ratio(text: str) -> None:
         raise ValueError("a number from 0 to 1")
 
 
-def _fixed(kind: Type, value: str) -> Config:
-    """Describe a feature that Plait lacks, so that only the value that turns it off is valid."""
-    return Config(kind, value, _one_of(value))
+def _replicas(text: str) -> None:
+    if not re.fullmatch(r"\*?|[0-9]+:[0-9]+( *, *[0-9]+:[0-9]+)*", text):
+        raise ValueError("* or a list of PARTITION:BROKER")
+
+
+def _fixed(kind: Type, off: str, *kafka_default: str) -> Config:
+    """Describe a feature that Plait lacks, so that only Kafka's default and the value for off are valid."""
+    return Config(kind, off, _one_of(off, *kafka_default))
 
 
 CONFIGS = {
@@ -108,13 +113,18 @@ CONFIGS = {
     "retention.bytes": Config(Type.LONG, "", _limit, "retention_bytes", _show_limit),
     "retention.ms": Config(Type.LONG, "", _limit, "retention_ms", _show_limit),
     # Tuning of Kafka's storage and replication
+    "compression.gzip.level": Config(Type.INT, "-1", _integer(-1, 9)),
+    "compression.lz4.level": Config(Type.INT, "9", _integer(1, 17)),
+    "compression.zstd.level": Config(Type.INT, "3", _integer(-131_072, 22)),
     "compression.type": Config(
         Type.STRING, "producer", _one_of("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd")
     ),
     "file.delete.delay.ms": Config(Type.LONG, "60000", _integer(0)),
     "flush.messages": Config(Type.LONG, str(LONG_MAX), _integer(1)),
     "flush.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
+    "follower.replication.throttled.replicas": Config(Type.LIST, "", _replicas),
     "index.interval.bytes": Config(Type.INT, "4096", _integer(0)),
+    "leader.replication.throttled.replicas": Config(Type.LIST, "", _replicas),
     "max.compaction.lag.ms": Config(Type.LONG, str(LONG_MAX), _integer(1)),
     "min.cleanable.dirty.ratio": Config(Type.DOUBLE, "0.5", _ratio),
     "min.insync.replicas": Config(Type.INT, "1", _integer(1)),
@@ -124,8 +134,13 @@ CONFIGS = {
     "segment.jitter.ms": Config(Type.LONG, "0", _integer(0)),
     "segment.ms": Config(Type.LONG, "604800000", _integer(1)),
     "unclean.leader.election.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
+    # Tuning of tiered storage, which has no effect while remote.storage.enable is false
+    "local.retention.bytes": Config(Type.LONG, "-2", _integer(-2)),
+    "local.retention.ms": Config(Type.LONG, "-2", _integer(-2)),
+    "remote.log.copy.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
+    "remote.log.delete.on.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     # Features that Plait lacks
-    "message.timestamp.after.max.ms": _fixed(Type.LONG, str(LONG_MAX)),
+    "message.timestamp.after.max.ms": _fixed(Type.LONG, str(LONG_MAX), "3600000"),
     "message.timestamp.before.max.ms": _fixed(Type.LONG, str(LONG_MAX)),
     "remote.storage.enable": _fixed(Type.BOOLEAN, "false"),
 }
@@ -206,7 +221,9 @@ class TopicConfigs:
 
 def _config(name: str) -> Config:
     if name not in CONFIGS:
-        close = get_close_matches(name[:100], CONFIGS, n=1, cutoff=0.8)
+        # Suggest only for typos: a name with another word, such as remote.retention.ms, means something else.
+        similar = [each for each in CONFIGS if each.count(".") == name.count(".")]
+        close = get_close_matches(name[:100], similar, n=1, cutoff=0.9)
         hint = f"did you mean {close[0]}?" if close else "remove it"
         raise KafkaError(Code.INVALID_CONFIG, f"topic config {name!r:.100} is unknown or unsupported; {hint}")
     return CONFIGS[name]

@@ -17,6 +17,42 @@ from gateways.kafka.schemas.configs import ALTER_CONFIGS, LIST_CONFIG_RESOURCES
 from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
 
+KAFKA_4_DEFAULTS = {
+    "cleanup.policy": "delete",
+    "compression.gzip.level": "-1",
+    "compression.lz4.level": "9",
+    "compression.type": "producer",
+    "compression.zstd.level": "3",
+    "delete.retention.ms": "86400000",
+    "file.delete.delay.ms": "60000",
+    "flush.messages": "9223372036854775807",
+    "flush.ms": "9223372036854775807",
+    "follower.replication.throttled.replicas": "",
+    "index.interval.bytes": "4096",
+    "leader.replication.throttled.replicas": "",
+    "local.retention.bytes": "-2",
+    "local.retention.ms": "-2",
+    "max.compaction.lag.ms": "9223372036854775807",
+    "max.message.bytes": "1048588",
+    "message.timestamp.after.max.ms": "3600000",
+    "message.timestamp.before.max.ms": "9223372036854775807",
+    "message.timestamp.type": "CreateTime",
+    "min.cleanable.dirty.ratio": "0.5",
+    "min.compaction.lag.ms": "0",
+    "min.insync.replicas": "1",
+    "preallocate": "false",
+    "remote.log.copy.disable": "false",
+    "remote.log.delete.on.disable": "false",
+    "remote.storage.enable": "false",
+    "retention.bytes": "-1",
+    "retention.ms": "604800000",
+    "segment.bytes": "1073741824",
+    "segment.index.bytes": "10485760",
+    "segment.jitter.ms": "0",
+    "segment.ms": "604800000",
+    "unclean.leader.election.enable": "false",
+}
+
 
 @pytest.fixture(scope="module")
 def admin(kafka_process):
@@ -75,6 +111,31 @@ def test_create_grow_and_delete(admin, name):
 def test_invalid_topics_are_refused(admin, name, options, code):
     assert error_code(admin.create_topics([NewTopic(name, **{"num_partitions": 1} | options)])) == code
     assert name not in admin.list_topics(timeout=30).topics
+
+
+def test_kafkas_default_configs_and_tuning_are_accepted(admin, name):
+    result(admin.create_topics([NewTopic(name, 1, config=KAFKA_4_DEFAULTS)]))
+    assert overrides(admin, name) == KAFKA_4_DEFAULTS
+    tuning = {"compression.gzip.level": "5", "local.retention.ms": "1000"}
+    for key, value in tuning.items():
+        result(alter(admin, name, "SET", key, value))
+    result(alter(admin, name, "APPEND", "leader.replication.throttled.replicas", "0:1"))
+    assert overrides(admin, name) == KAFKA_4_DEFAULTS | tuning | {"leader.replication.throttled.replicas": "0:1"}
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"config": {"retension.ms": "1"}}, "did you mean retention.ms"),
+        ({"config": {"remote.retention.ms": "1"}}, "remove it"),
+        ({"config": {"retention.minutes": "1"}}, "remove it"),
+        ({"config": {"message.timestamp.difference.max.ms": "1"}}, "remove it"),
+        ({"replication_factor": 3}, "exceeds the cluster's 1 node;"),
+    ],
+)
+def test_a_refusal_names_the_fix(admin, name, options, text):
+    with pytest.raises(KafkaException, match=text):
+        result(admin.create_topics([NewTopic(name, 1, **options)]))
 
 
 def test_configs_are_the_topics_settings(broker, admin, name):
