@@ -11,6 +11,7 @@ import pytest
 
 from gateways.kafka.errors import Code
 from gateways.kafka.produce import BATCHES_MAX
+from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from plait.wire.batch import CODECS, encode_batch
 from plait.wire.header import with_max_timestamp
@@ -101,6 +102,17 @@ def test_each_version_stores_a_batch(raw, native, name, version):
     native.topic(name)
     offsets = [result(raw.call(PRODUCE, version, **request(name, encode_batch([b"a", b"b"], 1)))) for _ in "12"]
     assert [(each.error_code, each.base_offset) for each in offsets] == [(0, 0), (0, 2)]
+
+
+def test_version_13_stores_a_batch_by_topic_id(raw, native, name):
+    topic = native.topic(name)
+    topic_id = raw.call(METADATA, 12, topics=[{"name": name}]).topics[0].topic_id
+    body = request("", encode_batch([b"a", b"b"], 1))
+    body["topic_data"][0]["topic_id"] = topic_id
+    response = raw.call(PRODUCE, 13, **body)
+    assert response.responses[0].topic_id == topic_id
+    assert (result(response).error_code, result(response).base_offset) == (Code.NONE, 0)
+    assert [record.value for record in read(topic, 2)] == [b"a", b"b"]
 
 
 def test_batches_without_acks_are_stored_after_the_client_has_left(broker, native, name):
