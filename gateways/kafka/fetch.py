@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.fetch_positions import FetchPositions
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
@@ -22,12 +23,15 @@ async def fetch(request: Request) -> Response:
     if body.session_epoch not in (0, -1):
         raise KafkaError(Code.FETCH_SESSION_ID_NOT_FOUND)
     options = FetchOptions(body.min_bytes, body.max_bytes, body.max_wait_ms, reads_uncommitted(body))
-    topics, seen = request.session.state(Topics), set[tuple[int, int]]()
+    topics, positions = request.session.state(Topics), request.session.state(FetchPositions)
+    seen: dict[tuple[int, int], PartitionFetch] = {}
+    by_id = request.version >= FIRST_VERSION_WITH_IDS
     by_topic = [
-        _resolve(topics, each.topic_id if request.version >= FIRST_VERSION_WITH_IDS else each.topic, each, seen)
-        for each in body.topics
+        _resolve(topics, positions, each.topic_id if by_id else each.topic, each, seen) for each in body.topics
     ]
     await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
+    for (topic_id, _), each in seen.items():
+        positions.record(topic_id, each)
     aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
     return {
         "responses": [
@@ -47,7 +51,13 @@ def reads_uncommitted(body: Any) -> bool:
     return not body.isolation_level
 
 
-def _resolve(topics: Topics, key: str | bytes, wanted: Any, seen: set[tuple[int, int]]) -> list[PartitionFetch]:
+def _resolve(
+    topics: Topics,
+    positions: FetchPositions,
+    key: str | bytes,
+    wanted: Any,
+    seen: dict[tuple[int, int], PartitionFetch],
+) -> list[PartitionFetch]:
     """Return a topic's fetches, leaving out those that the request repeats."""
     try:
         topic = topics.find(key)
@@ -57,10 +67,11 @@ def _resolve(topics: Topics, key: str | bytes, wanted: Any, seen: set[tuple[int,
     for each in wanted.partitions:
         if (identity := (topic.topic_id, each.partition)) in seen:
             continue
-        seen.add(identity)
         fetches.append(PartitionFetch(topic.name, each.partition, each.fetch_offset, each.partition_max_bytes))
+        seen[identity] = fetches[-1]
         try:
             topics.check_leader(topic, each.partition, each.current_leader_epoch)
+            positions.check(topic.topic_id, fetches[-1])
         except (KafkaError, PlaitError) as error:
             fetches[-1].result = error.with_traceback(None)
     return fetches
