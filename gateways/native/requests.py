@@ -280,6 +280,10 @@ def describe_group(session: Session, request: messages.DescribeGroup, _: memoryv
     session.reply(request.correlation, promise)
 
 
+def delete_group(session: Session, request: messages.DeleteGroup, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.classic_groups.delete(request.name))
+
+
 def _assignment_encoder(correlation: int) -> Callable[[GroupAssignment], list[Buffer]]:
     def encode(assigned: GroupAssignment) -> list[Buffer]:
         return messages.ok(correlation, assigned.generation, assigned.partitions)
@@ -318,6 +322,7 @@ HANDLERS: dict[int, Handler] = {
     messages.MEMBER_COMMIT: member_commit,
     messages.GROUPS: groups,
     messages.DESCRIBE_GROUP: describe_group,
+    messages.DELETE_GROUP: delete_group,
     **browse.HANDLERS,
     **exchanges.HANDLERS,
     **permissions.HANDLERS,

@@ -26,6 +26,7 @@ class Client(Wrapped[source.Client]):
     describe_transaction = call(source.Client.describe_transaction)
     abort_transaction = call(source.Client.abort_transaction)
     groups = call(source.Client.groups)
+    delete_group = call(source.Client.delete_group)
     describe_group = call(source.Client.describe_group)
     list = call(source.Client.list)
     cluster_status = call(source.Client.cluster_status)

@@ -50,6 +50,7 @@ from plait.wire.messages import (
     ClusterSettings,
     ClusterStatus,
     Create,
+    DeleteGroup,
     Describe,
     Described,
     DescribeGroup,
@@ -328,6 +329,10 @@ class Client:
                 located = await locate(self._connection, topic["name"], each["partition"], "end")
                 each["lag"] = max(0, located.end - max(each["position"], located.start))
         return result.description
+
+    async def delete_group(self, name: str) -> None:
+        """Delete a Kafka consumer group and its offsets. Raises NotFound, or InUse if the group has members."""
+        await self._connection.request(lambda: DeleteGroup(0, name), Empty)
 
     async def aclose(self) -> None:
         """Flush pending publishes and acks, cancel consumers, leave consumer groups and disconnect.

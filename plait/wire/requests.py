@@ -40,6 +40,7 @@ from plait.wire.kinds import (
     CONSUME,
     CREATE,
     DELETE,
+    DELETE_GROUP,
     DESCRIBE,
     DESCRIBE_GROUP,
     FETCH,
@@ -404,6 +405,12 @@ class DescribeGroup(Request):
     subscription: str
 
 
+@dataclass(slots=True)
+class DeleteGroup(Request):
+    KIND = DELETE_GROUP
+    name: str
+
+
 @cache
 def _values(kind: type[Request]) -> Callable[[Request], Any]:
     """Build a getter for a request's fields. It returns a tuple, or the bare value if there is only one field."""
@@ -458,4 +465,5 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("MEMBER_COMMIT", MemberCommit, NAME, NAME, U63, NAME, POSITIONS, U63),
     request("GROUPS", Groups),
     request("DESCRIBE_GROUP", DescribeGroup, NAME),
+    request("DELETE_GROUP", DeleteGroup, NAME),
 )

@@ -1,4 +1,4 @@
-"""`plait group`: list and describe consumer groups."""
+"""`plait group`: list, describe and delete consumer groups."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from cyclopts import App
 
 from plait import Client
 from plait.cli.common.options import Options
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import with_client
 
-app = App(name="group", help="List and describe consumer groups.")
+app = App(name="group", help="List, describe and delete consumer groups.")
 MEMBER_COLUMNS = ("member", "client", "partitions")
 PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position", "lag")
 
@@ -36,6 +36,9 @@ def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
 def describe(subscription: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
     """Show a consumer group's members, partition assignment and lag.
 
+    POSITION is the committed offset. To reset it, use `kafka-consumer-groups --reset-offsets` for a Kafka group,
+    and `plait subscription seek` for any other.
+
     Parameters
     ----------
     subscription
@@ -60,5 +63,27 @@ def describe(subscription: str, /, *, options: Options = Options()) -> int:  # n
         print()
         rows = [{**each, "position": each["position"] if each["position"] >= 0 else None} for each in partitions]
         print_table(rows, PARTITION_COLUMNS)
+
+    return with_client(options, work)
+
+
+@app.command
+def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Delete a Kafka consumer group that has no members, with its offsets.
+
+    For the offsets of any other group, use `plait subscription delete`.
+
+    Parameters
+    ----------
+    name
+        Group id.
+    """
+
+    async def work(client: Client) -> None:
+        await client.delete_group(name)
+        if options.json:
+            print_json({"deleted": name})
+        else:
+            print_line(f"deleted group {name}")
 
     return with_client(options, work)

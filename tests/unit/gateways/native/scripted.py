@@ -113,6 +113,10 @@ class ScriptedBroker:
         return SimpleNamespace(new_login=lambda source, on_revoked: login)
 
     @property
+    def classic_groups(self) -> ScriptedPart:
+        return ScriptedPart(self, "classic_groups")
+
+    @property
     def groups(self) -> ScriptedPart:
         return ScriptedPart(self, "groups")
 

@@ -108,6 +108,7 @@ REQUESTS = [
     (MemberCommit(20, "s", "m", 4, "t", [(0, 5)]), "87 182b 14 6173 616d 04 6174 81 820005"),
     (Groups(21), "82 182c 15"),
     (DescribeGroup(22, "s"), "83 182d 16 6173"),
+    (messages.DeleteGroup(22, "s"), "83 18a4 16 6173"),
     (
         browse.Peek(23, "q", 0, "", "delivery", 9, 4, 10, "ready", "h", b"v", 0, 7),
         "8e 1832 17 6171 00 60 6864656c6976657279 09 04 0a 657265616479 6168 4176 00 07",
@@ -367,6 +368,7 @@ FIELDS = [
     ),
     (Groups(1), {"correlation": U32[3:]}),
     (DescribeGroup(1, "s"), {"subscription": TEXT}),
+    (messages.DeleteGroup(1, "s"), {"name": TEXT}),
     (
         browse.Peek(1, "q", 0, "", "offset", 9, 0, 1, "", "", None, 0, 0),
         {
