@@ -69,6 +69,7 @@ class PartReader:
                         raise CorruptEntries(position, f"the payload of entry {index} is corrupt", index, index)
                     entries.append(Entry(index, term, kind, base_offset, record_count, payload))
                     max_bytes -= length
+                    self._read_ahead_bytes = min(self._read_ahead_bytes, max(max_bytes, READ_BYTES_MIN))
                 position += RECORD_BYTES + length
                 previous_index = index
         except CorruptEntries:
