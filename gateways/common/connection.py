@@ -21,6 +21,8 @@ from replication.runtime.turn import Stage, Turn
 HANDSHAKE_READ_BYTES = 4 * 1024
 """Size of a socket read before the handshake ends."""
 LINGER_READ_BYTES = 256 * 1024
+WRITES_AT_ONCE = 16
+"""Maximum socket writes of one connection before other tasks run."""
 THROTTLE_MS_MAX = 60_000
 """Maximum time for which the broker stops reading from a client after throttling one of its publishes."""
 MUTED_HEARTBEAT_S = 0.5
@@ -319,13 +321,19 @@ class Connection:
         session = self._session
         if session is None or self._writer_wake is None:
             return
-        data = session.write_buffer.take()
-        self._owner.counters.bytes_sent += len(data)
-        self._unsent = not self._stream.send_nowait(data)
+        self._send_while_writable(session)
         if self._unsent or session.write_buffer.size_bytes or session.closing:
             self._wake_writer()
         else:
             self._writer_idle = True
+
+    def _send_while_writable(self, session: Session) -> None:
+        for _ in range(WRITES_AT_ONCE):
+            data = session.write_buffer.take()
+            self._owner.counters.bytes_sent += len(data)
+            self._unsent = not self._stream.send_nowait(data)
+            if self._unsent or not session.write_buffer.size_bytes:
+                return
 
     def _wake_writer(self) -> None:
         if self._writer_wake is not None:
@@ -342,6 +350,8 @@ class Connection:
                     self._unsent = False
                     await self._send(data)
                     counters.bytes_sent += len(data)
+                    if buffer.size_bytes:
+                        self._send_while_writable(session)
                 elif session.closing:
                     flushed.set()
                     return
