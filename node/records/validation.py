@@ -33,6 +33,8 @@ INLINE_VALIDATE_RECORDS = 1_000
 """Maximum records in a batch validated on the event loop."""
 INLINE_HEADERS_MAX = 5_000
 """Maximum headers in a batch validated on the event loop."""
+INLINE_LZ4_BYTES = 1 << 20
+"""Maximum decompressed size of an lz4 batch validated on the event loop. A thread costs more than that."""
 DECOMPRESSED_BYTES = 16 << 20
 """Maximum decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
 
@@ -48,8 +50,11 @@ def check_batch(
     max_bytes = DECOMPRESSED_BYTES
     if features >= ACCOUNTING_FEATURE:  # older nodes cannot read a larger batch
         max_bytes = max(max_bytes, limits.max_batch_bytes)
-    body = decompress_body(batch, header, min(max_decoded_bytes, max_bytes))
-    max_headers = INLINE_HEADERS_MAX if max_decoded_bytes < DECODED_BYTES_MAX else BATCH_HEADERS_MAX
+    max_headers = BATCH_HEADERS_MAX
+    if max_decoded_bytes < DECODED_BYTES_MAX:  # on the event loop
+        max_headers = INLINE_HEADERS_MAX
+        max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
+    body = decompress_body(batch, header, max_bytes)
     highest_ms = check_records(body, header, limits.max_record_bytes, max_headers)
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
