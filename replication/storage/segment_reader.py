@@ -44,7 +44,7 @@ class PartReader:
         return self._collect(self._points.before_index(first_index), max_bytes, first_index, None)
 
     def from_offset(self, offset: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
-        """Read the entries with records at or after `offset`, with the same limits as `from_index`.
+        """Read the entries with records at or after `offset`, like `from_index`. Only the first exceeds the limit.
 
         Entries before `first_index` are skipped, which lets the caller avoid a damaged range.
         """
@@ -64,6 +64,8 @@ class PartReader:
                 if index >= first_index and (
                     offset is None or (record_count and base_offset + record_count > offset)
                 ):
+                    if entries and offset is not None and length > max_bytes:
+                        break
                     payload = self._bytes(position + RECORD_BYTES, length, index - 1)
                     if crc32c(payload) != payload_crc:
                         raise CorruptEntries(position, f"the payload of entry {index} is corrupt", index, index)

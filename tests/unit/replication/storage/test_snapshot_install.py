@@ -590,7 +590,7 @@ async def test_a_sender_reads_what_is_live_below_its_snapshot(autojump_clock: Mo
         source.index, source.live = 20, [(0, 59), (100, 5_000)]
         await log.snapshot_now()
         await append(log, batches(31, 40))
-        assert [e.index for e in await live_below(log, 0, 250)] == [1, 2, 3]
+        assert [e.index for e in await live_below(log, 0, 350)] == [1, 2, 3]
         found, mark = [], 40
         while entries := await live_below(log, mark, 1 << 20):
             found += [entry.index for entry in entries]

@@ -117,7 +117,8 @@ async def test_flush_skips_entries_obsoleted_by_a_checkpoint(autojump_clock: Moc
         await fill_file(store, log)
         assert log.snapshot_index == 10
         assert [e.index for e in await log.read_from_offset(0, 1)] == [3]
-        assert [e.index for e in await log.read_from_offset(40, 150)] == [8, 9]
+        assert [e.index for e in await log.read_from_offset(40, 150)] == [8]  # the next would exceed the limit
+        assert [e.index for e in await log.read_from_offset(40, 200)] == [8, 9]
         assert await log.read(1, 100) == []
         last = log.last_index
     async with opened(killed(disk)) as store:
