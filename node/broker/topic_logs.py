@@ -162,20 +162,31 @@ class TopicLogs:
                 poll.abandon()
 
     async def _read_local(self, local: _Local, budget: _Budget, uncommitted: bool) -> None:
+        """Read concurrently, as long as the limits of the running reads fit the budget."""
+        running: list[tuple[PartitionFetch, Promise[Fetched]]] = []
+        reserved_bytes = 0
         for fetch, replica in local:
+            if running and reserved_bytes + fetch.max_bytes > budget.left_bytes:
+                for started, read in running:
+                    await budget.take(started, read)
+                running, reserved_bytes = [], 0
             offset, state, handler = fetch.offset, replica.state, replica.fetches
             if replica.failure is not None:
                 fetch.result = replica.refusal()
             elif not state.start_offset <= offset <= state.next_offset:
                 request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
                 replica.when_confirmed(request, partial(handler.fetch, request, 0))  # the client resets its offset
-                await budget.take(fetch, request.promise)
+                running.append((fetch, request.promise))
+                reserved_bytes += request.max_bytes
             elif offset < handler.end_offset(uncommitted):
                 request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
                 handler.serve(request)
-                await budget.take(fetch, request.promise)
+                running.append((fetch, request.promise))
+                reserved_bytes += request.max_bytes
             else:
                 fetch.result = handler.empty_result(offset)
+        for started, read in running:
+            await budget.take(started, read)
 
     async def _read_remote(self, remote: _Remote, budget: _Budget, uncommitted: bool) -> None:
         share = max(1, budget.left_bytes // len(remote))
