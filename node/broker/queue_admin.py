@@ -92,11 +92,14 @@ class QueueAdmin:
         target = self._metadata.catalogue.topic(spec.target) if spec.target else queue
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
-        if spec.subscription:
+        if spec.subscription or spec.id_header:
             check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
         if not spec.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
-        spec = spec._replace(shared_limit=spec.limit < NO_LIMIT and len(queue.groups) > 1)
+        in_turn = spec.limit < NO_LIMIT or spec.rate_per_s > 0  # both limits cover all partitions
+        spec = spec._replace(shared_limit=in_turn and len(queue.groups) > 1)
+        if spec.id_header and spec.target:
+            spec = spec._replace(target_group=target.groups[0])
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
         command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, spec.to_list()]

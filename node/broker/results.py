@@ -11,6 +11,8 @@ from typing import Any
 
 from msgspec import UNSET, UnsetType
 
+from node.state.redrive import TaskRecord
+
 
 @dataclass(frozen=True, slots=True)
 class PartitionInfo:
@@ -203,6 +205,8 @@ class RedriveProgress:
     stayed: dict[str, int]
     left: int
     problem: str
+    tasks: list[TaskRecord] | UnsetType = UNSET
+    """The latest move tasks, newest first. Unset if there were none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from hashlib import blake2b
 from itertools import chain, pairwise
 from typing import Any, NamedTuple
 
 import structlog
 
-from cluster.admission.rates import NS_PER_MS
+from cluster.admission.rates import NS_PER_MS, TokenBucket
 from cluster.catalogue.topics import Topic
+from cluster.model.dead_letter_counts import COUNTS
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
 from node.partition.dead_letter_routing import with_source_route
 from node.records.cache import RecordCache
 from node.records.entries import Command
-from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head, subscription_of
+from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, Headers, kept_headers, pack_head, subscription_of
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.state.redrive import NO_SUBSCRIPTION, RedriveSpec
+from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
 from node.structures.ranges import Range, extend
-from plait.wire.batch import iterate_run
-from plait.wire.dead_letters import SUBSCRIPTION, read_deaths
+from plait.wire.batch import Record, iterate_run
+from plait.wire.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.partitioning import partition_for_key
 from plait.wire.priority_batch import partitioning_key
@@ -80,6 +82,7 @@ class RedriveMover:
         self._term = 0
         self._running = False
         self._is_source: dict[str, bool] = {}  # by queue; cached for one step
+        self._bucket: TokenBucket | None = None  # not replicated: a new leader starts with a full one
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -159,6 +162,11 @@ class RedriveMover:
                 reason="ranges",
             )
         number, at, spec, left = redrive.number, redrive.scan_offset, redrive.spec, redrive.remaining
+        if spec.rate_per_s:
+            if redrive.waiting:  # a blocked target must not get a burst when it recovers
+                return
+            left = min(left, await self._wait_for_tokens(spec.rate_per_s))
+        allowed = left
         first = max(at, shared.window.floor)
         until = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
@@ -182,10 +190,21 @@ class RedriveMover:
             if sum(map(len, picks.values())) == SELECT_RANGES_MAX:
                 until = offset + 1
                 break
+        if spec.rate_per_s and self._bucket is not None:
+            self._bucket.take(allowed - left, self._context.clock.monotonic_ns())
         if term == self._term:
             chosen = [[target, ranges] for target, ranges in picks.items()]
             command = [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())]
             await self._submit(command).wait()
+
+    async def _wait_for_tokens(self, rate_per_s: int) -> int:
+        """Wait until the rate limit allows a message, and return how many it allows."""
+        clock = self._context.clock
+        if self._bucket is None or self._bucket.rate_per_s != rate_per_s:
+            self._bucket = TokenBucket(rate_per_s, clock.monotonic_ns())
+        while not (tokens := self._bucket.available(now_ns := clock.monotonic_ns())):
+            await clock.sleep_until(now_ns + self._bucket.next_token_ns(now_ns))
+        return tokens
 
     def _route(self, spec: RedriveSpec, letter: _DeadLetter) -> tuple[str, str]:
         """Return the name of a message's target partition, or an empty name and the reason to skip it."""
@@ -220,6 +239,8 @@ class RedriveMover:
         `origins` lists the queues that dead-lettered the message, newest first. If this queue is among them, the
         preceding queue is a candidate too. Raises NotFound if an explicit target has been deleted.
         """
+        if spec.target_group and self._context.is_deleted(spec.target_group):
+            return None, TARGET_DELETED
         if spec.target:
             target = self._context.topic(spec.target)
             if target is None:
@@ -266,11 +287,14 @@ class RedriveMover:
         if part.startswith("#"):
             await self._redeliver(source, term, target, int(part[1:]), int(target_group))
             return
+        spec = redrive.spec
+
+        def headers(record: Record) -> Headers:
+            kept = with_source_route(kept_headers(record), name)
+            return _renewed(kept, spec.id_header, f"{spec.token}/{group}/{record.offset}") if spec.id_header else kept
+
         batch, moved = await pack_head(
-            source,
-            outbox,
-            redrive.producer_id(group),
-            lambda record: with_source_route(kept_headers(record), name),
+            source, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)
         )
         if term == self._term:
             await self._context.send_dead_letters(
@@ -296,6 +320,14 @@ class RedriveMover:
             await self._submit(
                 [Command.REDELIVERED, QUEUE_SUBSCRIPTION, number, target, first, last, refusals]
             ).wait()
+
+
+def _renewed(headers: Headers, id_header: str, seed: str) -> Headers:
+    """Drop the dead-letter history, and set a UUID that depends only on `seed`, so every leader picks the same."""
+    digits = blake2b(seed.encode(), digest_size=15).hexdigest()
+    new_id = f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
+    kept = [each for each in headers if each[0] not in (id_header, COUNTS) and not each[0].startswith(PREFIX)]
+    return [*kept, (id_header, new_id.encode())]
 
 
 async def _read(source: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:

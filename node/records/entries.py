@@ -128,8 +128,8 @@ class Command(IntEnum):
     ranges match any record.
     """
     REDRIVE = 22
-    """(subscription, [token, target, origin, namespace, limit, shared limit, source subscription]): start a
-    redrive. The last field is optional, and needs ACCOUNTING_FEATURE.
+    """(subscription, [token, target, origin, namespace, limit, shared limit, ...]): start a redrive (RedriveSpec).
+    The further fields are optional, and need ACCOUNTING_FEATURE.
     """
     REDRIVE_STEP = 23
     """(subscription, number, at, until, [[target, ranges], ...], [[reason, records], ...]): advance the scan from

@@ -319,13 +319,13 @@ async def pack_dead_letters(
 
 
 async def pack_head(
-    source: RecordCache, outbox: Outbox, producer_id: int, headers: Callable[[Record], Headers | None]
+    source: RecordCache, outbox: Outbox, producer_id: int, headers: Callable[[Record], Headers | None], *, restamp: bool = False
 ) -> tuple[bytes, Range]:
     """Build the outbox producer's next batch, and return it with the offsets it covers.
 
     The producer must have sent nothing else to the target. `headers` returns None for a record that must not be
-    sent. If the head starts with such records, the batch is empty and the range covers them. Raises
-    StorageDamaged.
+    sent. If the head starts with such records, the batch is empty and the range covers them. With
+    `restamp`, a record's timestamp becomes the time at which it entered the outbox. Raises StorageDamaged.
     """
     head = outbox.head()
     first = head.first
@@ -342,7 +342,8 @@ async def pack_head(
             elif sending is (new_headers is None):
                 return builder.build() if sending else b"", (head.first, first - 1)
             if new_headers is not None:
-                builder.append(record.value, record.key, new_headers, timestamp_ms=record.timestamp_ms)
+                timestamp_ms = head.log_time_ms if restamp else record.timestamp_ms
+                builder.append(record.value, record.key, new_headers, timestamp_ms=timestamp_ms)
                 if len(new_headers) >= YIELD_HEADERS_MIN:
                     await trio.lowlevel.checkpoint()
             first = record.offset + 1

@@ -14,6 +14,9 @@ may have reached the deleted queue are never sent to the new one, and can stay w
 A target can also be a shared subscription in one partition of a topic ("sales/#12/17", with its id). Nothing is
 published then: the topic's partition delivers the original records again (REDELIVER), and REDELIVERED confirms it.
 Queue and topic names may contain slashes, so targets are parsed from the right.
+
+A move task is a redrive that publishes new messages, as SQS does: each gets a new id and timestamp, and loses its
+dead-letter history. A partition keeps the results of its latest move tasks.
 """
 
 from __future__ import annotations
@@ -30,6 +33,8 @@ NO_LIMIT = 1 << 60
 """The limit of an unlimited redrive."""
 CANCEL_RECORDS_MAX = 100
 """Maximum records that one command takes back out of the outboxes."""
+TASKS_MAX = 10
+"""How many move tasks a partition remembers."""
 TARGET_DELETED = "where it was to go is deleted"
 """The reason reported for records whose target was deleted. Snapshots store this text, so it must not change."""
 NO_SUBSCRIPTION = "its subscription is gone"
@@ -56,10 +61,32 @@ class RedriveSpec(NamedTuple):
     """Whether the limit covers all partitions. They then run in turn, each passing on the unused part."""
     subscription: str = ""
     """If set, only messages last dead-lettered by a shared subscription with this name are moved."""
+    id_header: str = ""
+    """If set, the redrive is a move task, and this header gets each message's new id."""
+    rate_per_s: int = 0
+    """For a move task, the maximum messages per second, or 0 for no limit."""
+    target_group: int = 0
+    """For a move task, a Raft group of `target`. Once it is deleted, the remaining messages stay."""
 
     def to_list(self) -> list[Any]:
-        """Return the fields for a command or snapshot, without an empty `subscription`, as older nodes expect."""
-        return list(self if self.subscription else self[:-1])
+        """Return the fields for a command or snapshot, without unused optional ones, as older nodes expect."""
+        return list(self if self.id_header else self[:7] if self.subscription else self[:6])
+
+
+class TaskRecord(NamedTuple):
+    """The progress of a move task in one partition. The field order is stored on disk."""
+
+    token: str
+    state: str
+    """One of "running", "stopping", "stopped" and "done"."""
+    target: str
+    rate_per_s: int
+    started_ms: int
+    total: int
+    """The backlog when the task started."""
+    moved: int
+    stayed: list[list[Any]]
+    """[reason, count] for the messages that could not be moved."""
 
 
 @dataclass(slots=True)
@@ -86,6 +113,12 @@ class Redrive:
     """Counts of records that were not moved, by reason."""
     outboxes: dict[str, Outbox] = field(default_factory=dict)
     """Outboxes by target partition ("orders/3/17"), kept until the redrive finishes."""
+    started_ms: int = 0
+    """For a move task, the log time at which it started."""
+    total: int = 0
+    """For a move task, the backlog when it started."""
+    earlier_tasks: list[TaskRecord] = field(default_factory=list)
+    """The move tasks before this redrive, newest first."""
 
     @property
     def is_scanning(self) -> bool:
@@ -106,9 +139,24 @@ class Redrive:
     def producer_id(self, group: int) -> int:
         return OUTBOX_PRODUCERS + (self.number << GROUP_BITS) + group
 
-    def next(self, spec: RedriveSpec, start: int, before: int, backlog: int) -> Redrive:
+    def next(self, spec: RedriveSpec, start: int, before: int, backlog: int, log_time_ms: int) -> Redrive:
         limit = spec.limit if spec.shared_limit else min(spec.limit, backlog)
-        return Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
+        following = Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
+        following.earlier_tasks = self.tasks()
+        if spec.id_header:
+            following.started_ms, following.total = log_time_ms, backlog
+        return following
+
+    def tasks(self) -> list[TaskRecord]:
+        """Return the latest move tasks, newest first."""
+        spec = self.spec
+        if not spec.id_header:
+            return self.earlier_tasks
+        states = ("done", "stopped") if self.is_finished else ("running", "stopping")
+        stayed = [[reason, count] for reason, count in sorted(self.stayed.items())]
+        progress = self.started_ms, self.total, self.moved, stayed
+        latest = TaskRecord(spec.token, states[self.stopped], spec.target, spec.rate_per_s, *progress)
+        return [latest, *self.earlier_tasks[: TASKS_MAX - 1]]
 
     def enqueue(self, target: str, ranges: Iterable[Range], log_time_ms: int) -> None:
         """Queue records for sending to `target`, and count them toward the redrive's message limit."""
@@ -169,12 +217,16 @@ class Redrive:
             "waiting": {target: records for target, records in waiting.items() if records},
             "stayed": dict(sorted(self.stayed.items())),
             "left": max(0, min(self.remaining, self.end_offset - self.scan_offset)) if self.is_scanning else 0,
+            **({"tasks": [list(each) for each in tasks]} if (tasks := self.tasks()) else {}),
         }
 
     def snapshot(self) -> list[Any]:
         """Encode the state for a snapshot. The list is empty if no redrive has run."""
         if not self.number:
             return []
+        optional: list[Any] = [True] if self.passed_on else []
+        if self.spec.id_header or self.earlier_tasks:
+            optional = [self.passed_on, self.started_ms, self.total, [list(each) for each in self.earlier_tasks]]
         return [
             self.number,
             self.spec.to_list(),
@@ -185,15 +237,16 @@ class Redrive:
             self.stopped,
             [[reason, count] for reason, count in sorted(self.stayed.items())],
             [[target, outbox.snapshot()] for target, outbox in sorted(self.outboxes.items())],
-            *([True] if self.passed_on else ()),
+            *optional,
         ]
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Redrive:
         if not snapshot:
             return cls()
-        number, spec, at, before, left, moved, stopped, stayed, outboxes, *passed_on = snapshot
+        number, spec, at, before, left, moved, stopped, stayed, outboxes, *optional = snapshot
+        passed_on, started_ms, total, tasks = *optional, *(False, 0, 0, [])[len(optional) :]
         waiting = {target: Outbox.restored(each) for target, each in outboxes}
         records = sum(outbox.records for outbox in waiting.values())
-        fields = (number, RedriveSpec(*spec), at, before, left, records, moved, stopped, bool(passed_on))
-        return cls(*fields, dict(stayed), waiting)
+        fields = (number, RedriveSpec(*spec), at, before, left, records, moved, stopped, passed_on)
+        return cls(*fields, dict(stayed), waiting, started_ms, total, [TaskRecord(*each) for each in tasks])

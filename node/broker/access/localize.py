@@ -61,6 +61,7 @@ def localize(result: object, namespace: Namespace) -> Any:
                 to=short(result.to),
                 from_=short(result.from_),
                 waiting=waiting,
+                tasks=result.tasks and [each._replace(target=short(each.target)) for each in result.tasks],
                 problem=text(result.problem),
             )
         case MessageTrace():

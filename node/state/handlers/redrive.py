@@ -22,7 +22,7 @@ def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: l
             f"a redrive is already running ({last.moved:,} moved, {last.waiting:,} in flight); "
             "wait for it to finish, or stop it"
         )
-    state.redrive = last.next(request, state.start_offset, state.next_offset, state.backlog_records())
+    state.redrive = last.next(request, state.start_offset, state.next_offset, state.backlog_records(), log_time_ms)
     return state.redrive.spec.limit
 
 
