@@ -39,16 +39,18 @@ from node.broker.results import (
 from node.broker.topic_logs import FetchOptions, PartitionFetch
 from node.broker.transactions import TransactionKey
 from node.coordinator.seek_watchers import Position
+from node.delivery.lease_owners import COUNTED_REQUEST
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
-from node.state.redrive import NO_LIMIT, RedriveSpec
+from node.state.redrive import NO_LIMIT, RedriveSpec, TaskRecord
 
 __all__ = [
     "ANONYMOUS",
+    "COUNTED_REQUEST",
     "FENCED",
     "LEASE_MS_MAX",
     "NO_LIMIT",
@@ -95,6 +97,7 @@ __all__ = [
     "SettingInfo",
     "Settled",
     "SubscriptionInfo",
+    "TaskRecord",
     "TopicInfo",
     "TopicPartition",
     "TopicSettings",

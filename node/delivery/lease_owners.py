@@ -11,6 +11,10 @@ from __future__ import annotations
 _ANONYMOUS = "pull."
 _NODE = "node."
 
+COUNTED_REQUEST = "counted:"
+"""Prefix of a receive request id whose lease timeouts all count toward `max_deliveries`, as in SQS. Its records
+are not treated as suspected poison messages.
+"""
 NO_DEADLINE_MS = 1 << 40
 """The duration of a lease that ends only with its owner: about 35 years."""
 
@@ -21,6 +25,10 @@ def anonymous_owner(request_id: str) -> str:
 
 def node_owner(node: int, incarnation: int, request_id: str) -> str:
     return f"{_NODE}{node}.{incarnation}.{request_id}"
+
+
+def counts_every_timeout(owner: str) -> bool:
+    return owner.startswith(_ANONYMOUS + COUNTED_REQUEST)
 
 
 def is_connection(owner: str) -> bool:

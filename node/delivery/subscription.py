@@ -39,6 +39,7 @@ from node.delivery.history import (
     History,
 )
 from node.delivery.inflight_window import InflightWindow
+from node.delivery.lease_owners import counts_every_timeout
 from node.delivery.record_state import (
     COUNTED,
     DEAD_LETTER_PENDING,
@@ -492,7 +493,8 @@ class SharedSubscription:
             if unseen == first:
                 return
             last = unseen - 1
-        if loss.blame == Blame.ALL or not (self.rules.max_deliveries or self.rules.dead_letters):
+        counted = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
+        if counted or not (self.rules.max_deliveries or self.rules.dead_letters):
             self.requeue(first, last, state, log_time_ms)
             return
         if self.leased_by(state.consumer) > 1:

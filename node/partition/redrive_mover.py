@@ -18,7 +18,14 @@ from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
 from node.partition.dead_letter_routing import with_source_route
 from node.records.cache import RecordCache
 from node.records.entries import Command
-from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, Headers, kept_headers, pack_head, subscription_of
+from node.state.dead_letter_outbox import (
+    MOVE_RECORDS,
+    DeadLetterSource,
+    Headers,
+    kept_headers,
+    pack_head,
+    subscription_of,
+)
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
 from node.structures.ranges import Range, extend
@@ -291,7 +298,9 @@ class RedriveMover:
 
         def headers(record: Record) -> Headers:
             kept = with_source_route(kept_headers(record), name)
-            return _renewed(kept, spec.id_header, f"{spec.token}/{group}/{record.offset}") if spec.id_header else kept
+            return (
+                _renewed(kept, spec.id_header, f"{spec.token}/{group}/{record.offset}") if spec.id_header else kept
+            )
 
         batch, moved = await pack_head(
             source, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)

@@ -319,7 +319,12 @@ async def pack_dead_letters(
 
 
 async def pack_head(
-    source: RecordCache, outbox: Outbox, producer_id: int, headers: Callable[[Record], Headers | None], *, restamp: bool = False
+    source: RecordCache,
+    outbox: Outbox,
+    producer_id: int,
+    headers: Callable[[Record], Headers | None],
+    *,
+    restamp: bool = False,
 ) -> tuple[bytes, Range]:
     """Build the outbox producer's next batch, and return it with the offsets it covers.
 

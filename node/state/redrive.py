@@ -245,7 +245,7 @@ class Redrive:
         if not snapshot:
             return cls()
         number, spec, at, before, left, moved, stopped, stayed, outboxes, *optional = snapshot
-        passed_on, started_ms, total, tasks = *optional, *(False, 0, 0, [])[len(optional) :]
+        passed_on, started_ms, total, tasks = optional + [False, 0, 0, []][len(optional) :]
         waiting = {target: Outbox.restored(each) for target, each in outboxes}
         records = sum(outbox.records for outbox in waiting.values())
         fields = (number, RedriveSpec(*spec), at, before, left, records, moved, stopped, passed_on)
