@@ -42,6 +42,8 @@ def settle_command(
     match action:
         case "ack":
             return [Command.ACK.value, subscription, encoded]
+        case "delete":
+            return [Command.ACK_DELIVERED.value, subscription, encoded]
         case "release":
             return [Command.RELEASE.value, subscription, encoded]
         case "return":

@@ -9,7 +9,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -24,7 +24,7 @@ from node.delivery.lease_owners import NO_DEADLINE_MS, anonymous_owner, node_own
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.metadata.service import Metadata
-from node.partition.receive import ReceiveResult, single_active_error
+from node.partition.receive import LeaseTimes, ReceiveResult, single_active_error
 from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.rpc_client import NS_PER_MS, RpcClient
 from node.rpc.partition import SettleLeasesRpc
@@ -57,6 +57,8 @@ class ReceiveOptions:
     client: str
     hold: bool = False
     """Whether the leases have no deadline. The caller must settle them all, unless its node stops first."""
+    whole_groups: bool = False
+    """Whether the request may lease several records of one message group."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +74,8 @@ class ReceivedRecords:
     """The number of records that are left and not leased."""
     settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
     """Settles records of this queue like `Attachment.settle_until_applied`."""
+    times: Mapping[int, Sequence[LeaseTimes]] = field(default_factory=dict)
+    """By partition, one for each of its runs."""
 
 
 class Receiver:
@@ -136,13 +140,22 @@ class Receiver:
     ) -> Promise[Settled]:
         """Settle received records like `Attachment.settle`. Repeating a recent settlement succeeds.
 
+        The extra action "delete" acknowledges records that were delivered, even if their lease has ended.
+
         `source` is the (cluster id, topic id) that the records came from. Rejects with BadRequest if that is not
         `name`, since every topic issues the same lease ids.
         """
-
-        async def settle() -> Settled:
+        try:
             check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
             command = settle_command(subscription, action, span_ms, items, text)
+        except PlaitError as error:
+            return rejected(error)
+        with suppress(NotFound):
+            known = self._resolver.find(name)
+            if source == (self._metadata.cluster_id, known.topic_id) and 0 <= partition < len(known.groups):
+                return self._rpc.call(known.groups[partition], SettleReceivedRpc(command))
+
+        async def settle() -> Settled:
             topic = await self._resolver.find_or_refresh(name)
             if topic.topic_id != source[1] or partition >= len(topic.groups):
                 await self._metadata.read_barrier()
@@ -188,6 +201,7 @@ class _Request:
         self._owner = owner
         self._deadline_ns = clock.monotonic_ns() + options.wait_ms * NS_PER_MS
         self._runs: dict[int, list[LeasedRun]] = {}
+        self._times: dict[int, Sequence[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
         self._abandoned = False
@@ -212,7 +226,7 @@ class _Request:
         attributes = dict(self._topic.settings.attributes or {})
         ready = sum(call.value.ready for call in self._calls.values() if call.value is not None)
         settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
-        return ReceivedRecords(self._topic.topic_id, self._runs, attributes, ready, settle)
+        return ReceivedRecords(self._topic.topic_id, self._runs, attributes, ready, settle, self._times)
 
     def abandon(self) -> None:
         """Stop waiting, and requeue the records, including any that are on their way to this node."""
@@ -243,6 +257,7 @@ class _Request:
             self._abandon_calls()
         results = {partition: await call.wait() for partition, call in calls.items()}
         self._runs.update((partition, result.runs) for partition, result in results.items() if result.runs)
+        self._times.update((partition, result.times) for partition, result in results.items())
         return [] if self._runs else [partition for partition, result in results.items() if result.available]
 
     async def _lease_from(self, partitions: list[int]) -> None:
@@ -261,7 +276,7 @@ class _Request:
         self._asked[partition] = None
         result = await self._call(partition, *self._room(), wait).wait()
         if result.runs:
-            self._runs[partition] = result.runs
+            self._runs[partition], self._times[partition] = result.runs, result.times
 
     def _wait_left_ms(self) -> int:
         return max(0, -((self._clock.monotonic_ns() - self._deadline_ns) // NS_PER_MS))
@@ -278,9 +293,8 @@ class _Request:
         if self._abandoned:
             raise _abandoned_error()
         options, wait_ms = self._options, self._wait_left_ms if wait else lambda: 0
-        request = ReceiveRpc(
-            self._subscription, self._owner, options.attempt, max_records, max_bytes, options.lease_ms, wait_ms
-        )
+        limits = max_records, max_bytes, options.lease_ms, options.whole_groups
+        request = ReceiveRpc(self._subscription, self._owner, options.attempt, *limits, wait_ms)
         call = self._calls[partition] = self._rpc.call(self._topic.groups[partition], request)
         return call
 

@@ -7,12 +7,12 @@ state, on any leader, and gets the same records again instead of new ones.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from node.delivery.record_state import Blame, Loss
+from node.delivery.record_state import UNDELIVERED, Blame, Loss
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, LeasedRun
 from node.dispatch.dispatcher import Dispatcher
@@ -34,12 +34,21 @@ GRACE_MS = 1_000
 _UNSEEN = Loss(Blame.NONE, *NOTHING_DELIVERED)
 
 
+class LeaseTimes(NamedTuple):
+    """When the records of a leased run were first delivered, and when their lease began, in log time."""
+
+    first_delivery_ms: int
+    leased_ms: int
+
+
 class ReceiveResult(NamedTuple):
     runs: list[LeasedRun]
     available: bool = False
     """For a request with `max_records` 0, whether there are records to lease."""
     ready: int = 0
     """The number of records that are left in the partition and not leased."""
+    times: Sequence[LeaseTimes] = ()
+    """One for each of `runs`."""
 
 
 @dataclass(slots=True)
@@ -57,6 +66,7 @@ class Receive:
     lease_ms: int
     wait_ms: int
     promise: Promise[ReceiveResult] = field(default_factory=Promise)
+    whole_groups: bool = False
 
 
 @dataclass(slots=True)
@@ -75,6 +85,7 @@ class _Waiting:
     shared: SharedSubscription
     deadline_ms: int
     runs: list[LeasedRun] = field(default_factory=list)
+    times: list[LeaseTimes] = field(default_factory=list)
     size_bytes: int = 0
     surplus: list[list[int]] = field(default_factory=list)
     """[lease id, first, last] of leased records that exceed `max_bytes`."""
@@ -89,7 +100,9 @@ class _Waiting:
                 count = sum(start < room for start in starts)
                 leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
             if count:
+                state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
                 self.runs.append(leased)
+                self.times.append(LeaseTimes(state.first_delivery_ms, state.leased_ms))
                 self.size_bytes += len(leased.run.body)
             if count < run.count:
                 self.surplus.append([leased.lease_id, run.first_offset + count, run.last_offset])
@@ -181,7 +194,7 @@ class ReceiveHandler:
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
             if waiting.runs:
-                self._finish(waiting, ReceiveResult(waiting.runs))
+                self._finish(waiting, ReceiveResult(waiting.runs, times=waiting.times))
             elif not request.max_records and available > (0 if timed_out else woken[request.subscription]):
                 woken[request.subscription] += 1  # one record must not wake every long poll
                 self._finish(waiting, ReceiveResult([], available=True))

@@ -195,11 +195,14 @@ class Command(IntEnum):
     """
     EXPIRE_IF_EMPTY = 120
     """(): mark the queue for deletion unless a record waits for delivery. Returns whether it is marked."""
+    ACK_DELIVERED = 190
+    """(subscription, items): like ACK, for records that were delivered under any lease, even one that ended."""
 
 
 COMMANDS_SINCE: dict[int, int] = {
     Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,
     Command.REJECT: ATTRIBUTES_FEATURE,
+    Command.ACK_DELIVERED: ACCOUNTING_FEATURE,
     Command.RELEASE: ACCOUNTING_FEATURE,
     Command.BEGIN_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
     Command.ACK_IN_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,

@@ -11,7 +11,7 @@ from node.delivery.record_state import REJECTED
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.partition.mailbox import Submit
-from node.partition.receive import CancelReceive, Receive, ReceiveResult
+from node.partition.receive import CancelReceive, LeaseTimes, Receive, ReceiveResult
 from node.records.entries import Command
 from node.rpc.base import BaseRpc, LocalReplicas, VoidRpc, post
 from node.rpc.partition import SettleLeasesRpc
@@ -40,6 +40,7 @@ class ReceiveRpc(BaseRpc):
     max_records: int
     max_bytes: int
     lease_ms: int
+    whole_groups: bool
     wait_left_ms: Callable[[], int]
     """Evaluated for each attempt, so that a leader change does not restart the wait."""
 
@@ -52,12 +53,13 @@ class ReceiveRpc(BaseRpc):
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> ReceiveRpc:
-        subscription, owner, attempt, max_records, max_bytes, lease_ms, wait_ms = fields
-        return cls(subscription, owner, attempt, max_records, max_bytes, lease_ms, lambda: wait_ms)
+        subscription, owner, attempt, max_records, max_bytes, lease_ms, whole_groups, wait_ms = fields
+        return cls(subscription, owner, attempt, max_records, max_bytes, lease_ms, whole_groups, lambda: wait_ms)
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[ReceiveResult]) -> None:
         limits = self.max_records, self.max_bytes, self.lease_ms, self.wait_ms
-        post(replicas, group, Receive(self.subscription, self.owner, self.attempt, *limits, promise), promise)
+        request = Receive(self.subscription, self.owner, self.attempt, *limits, promise, self.whole_groups)
+        post(replicas, group, request, promise)
 
     @staticmethod
     def encode_response(result: ReceiveResult) -> Response:
@@ -68,17 +70,18 @@ class ReceiveRpc(BaseRpc):
             ]
             for lease_id, deliveries, run, isolation_ms in result.runs
         ]
-        return [result.available, rows, result.ready], [leased.run.body for leased in result.runs]
+        times = [list(each) for each in result.times]
+        return [result.available, rows, result.ready, times], [leased.run.body for leased in result.runs]
 
     @staticmethod
     def decode_response(fields: list[Any], payload: memoryview) -> ReceiveResult:
-        available, rows, ready = fields
+        available, rows, ready, times = fields
         runs, at = [], 0
         for lease_id, deliveries, isolation_ms, length, base, base_ms, append_time, first, count in rows:
             run = RecordRun(base, base_ms, append_time, first, count, payload[at : at + length])
             runs.append(LeasedRun(lease_id, deliveries, run, isolation_ms))
             at += length
-        return ReceiveResult(runs, available, ready)
+        return ReceiveResult(runs, available, ready, [LeaseTimes(*each) for each in times])
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from node.delivery import claim
 from node.delivery.discard_counts import UNDECODABLE
+from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Settled
 from node.state.handlers.interface import State
 
@@ -63,6 +64,22 @@ def make_durable(
 def ack(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
     shared = state.shared.get(subscription)
     return shared.ack(log_time_ms, items) if shared else _all_lost(items)
+
+
+def ack_delivered(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+    """Acknowledge records whatever became of their leases. Those that are being moved or are locked stay."""
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return _all_lost(items)
+    window, count = shared.window, 0
+    for _, first, last in items:
+        for low, high, record in window.runs(first, last):
+            if record.deliveries and (record.kind == LEASED or record.kind in FREE):
+                shared.history.ack(log_time_ms, low, high, record)
+                window.leave(low, high, record)
+                window.finish(low, high)
+                count += high - low + 1
+    return Settled(count, [])
 
 
 def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:

@@ -25,6 +25,7 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.CLAIM: leases.claim_idle,
     Command.MAKE_DURABLE: leases.make_durable,
     Command.ACK: leases.ack,
+    Command.ACK_DELIVERED: leases.ack_delivered,
     Command.ACK_SOFT: leases.ack_soft,
     Command.RETURN: leases.return_,
     Command.RELEASE: leases.release,
