@@ -19,6 +19,7 @@ from plait.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from plait import blocking as blocking
+    from plait.client.access_keys import AccessKey as AccessKey
     from plait.client.browse import Held as Held
     from plait.client.browse import Page as Page
     from plait.client.browse import Peeked as Peeked
@@ -85,6 +86,7 @@ if TYPE_CHECKING:
 
 _EXPORTS = {
     "plait.client.queue_admin": ("RedriveStatus", "Redriven"),
+    "plait.client.access_keys": ("AccessKey",),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
     "plait.client.consumer": ("Consumer",),
     "plait.client.exchange": ("Exchange",),

@@ -11,7 +11,9 @@ from cluster.model.account_commands import (
     ChangeAdministrator,
     ChangePassword,
     ChangePermissions,
+    CreateAccessKey,
     CreateAccount,
+    DeleteAccessKey,
     DeleteAccount,
     EnableAuthentication,
 )
@@ -30,6 +32,7 @@ class Accounts:
     def __init__(self, users: Users, find_host: Callable[[str], object]) -> None:
         """`find_host` raises NotFound for an unknown virtual host."""
         self._users = users
+        self.keys = users.keys
         self._find_host = find_host
         self.decoy_key = b""
         """The secret from which the salts of unknown users are derived. Empty while authentication is off."""
@@ -59,6 +62,11 @@ class Accounts:
                 return self._change_administrator(self._find(name), administrator)
             case ChangePermissions():
                 return self._change_permissions(command)
+            case CreateAccessKey(user):
+                self._find(user)
+                return self.keys.create(command)
+            case DeleteAccessKey(user, key_id):
+                return self.keys.delete(self._find(user).name, key_id)
 
     def _enable(self, command: EnableAuthentication) -> bool:
         if self.enabled and not command.reset:

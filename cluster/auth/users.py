@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from cluster.auth.access_keys import AccessKeys
 from cluster.auth.passwords import check_hash
 from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser, SetPermissions
 from cluster.model.field_tables import check_short_text
@@ -55,6 +56,8 @@ class Users:
     def __init__(self) -> None:
         self._users: dict[str, User] = {}
         self._permissions: dict[tuple[str, str], Permissions] = {}  # by (user, virtual host)
+        self.keys = AccessKeys()
+        """Stored in a snapshot section of its own."""
 
     def get(self, name: str) -> User | None:
         return self._users.get(name)
@@ -91,9 +94,10 @@ class Users:
         return user != existing
 
     def delete(self, command: DeleteUser) -> bool:
-        """Delete a user and the user's permissions. Raises NotFound."""
+        """Delete a user with its permissions and access keys. Raises NotFound."""
         self._find(command.name)
         del self._users[command.name]
+        self.keys.drop_user(command.name)
         for key in [key for key in self._permissions if key[0] == command.name]:
             del self._permissions[key]
         return True

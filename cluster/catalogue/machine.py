@@ -514,6 +514,8 @@ class Catalogue:
             sections["subscriptions"] = self.subscriptions.to_snapshot()
         if self.accounts.enabled:
             sections["authentication"] = self.accounts.decoy_key
+        if access_keys := self.accounts.keys.to_snapshot():
+            sections["access_keys"] = access_keys
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -537,6 +539,7 @@ class Catalogue:
         self.shared_settings.restore(settings)
         self.definitions.restore(*definitions)
         self.accounts.decoy_key = sections[0].get("authentication", b"") if sections else b""
+        self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
 
 

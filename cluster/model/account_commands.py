@@ -61,8 +61,30 @@ class ChangePermissions:
     log_time_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class CreateAccessKey:
+    user: str
+    key_id: str
+    secret: str = field(repr=False)
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteAccessKey:
+    user: str
+    key_id: str
+    log_time_ms: int
+
+
 AccountCommand = (
-    EnableAuthentication | CreateAccount | ChangePassword | DeleteAccount | ChangeAdministrator | ChangePermissions
+    EnableAuthentication
+    | CreateAccount
+    | ChangePassword
+    | DeleteAccount
+    | ChangeAdministrator
+    | ChangePermissions
+    | CreateAccessKey
+    | DeleteAccessKey
 )
 ACCOUNT_NUMBERS: dict[type[Any], int] = {
     ChangeAdministrator: 88,
@@ -71,4 +93,6 @@ ACCOUNT_NUMBERS: dict[type[Any], int] = {
     CreateAccount: 91,
     ChangePassword: 92,
     DeleteAccount: 93,
+    CreateAccessKey: 210,
+    DeleteAccessKey: 211,
 }

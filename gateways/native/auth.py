@@ -86,10 +86,26 @@ def delete_user(session: Session, request: users.DeleteUser, _: memoryview) -> N
     session.reply_empty(request.correlation, session.broker.users.delete(request.name))
 
 
+def create_access_key(session: Session, request: users.CreateAccessKey, _: memoryview) -> None:
+    promise = session.broker.users.create_key(request.user, request.key_id, request.secret)
+    session.reply_empty(request.correlation, promise)
+
+
+def list_access_keys(session: Session, request: users.ListAccessKeys, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.users.keys(request.user))
+
+
+def delete_access_key(session: Session, request: users.DeleteAccessKey, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.users.delete_key(request.user, request.key_id))
+
+
 USER_HANDLERS: dict[int, Handler] = {
     users.CREATE_USER: create_user,
     users.LIST_USERS: list_users,
     users.SET_PASSWORD: set_password,
     users.SET_ADMINISTRATOR: set_administrator,
     users.DELETE_USER: delete_user,
+    users.CREATE_ACCESS_KEY: create_access_key,
+    users.LIST_ACCESS_KEYS: list_access_keys,
+    users.DELETE_ACCESS_KEY: delete_access_key,
 }

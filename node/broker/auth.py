@@ -13,6 +13,7 @@ from typing import Any
 import structlog
 import trio
 
+from cluster.auth.access_keys import AccessKey
 from cluster.auth.passwords import Verifier, decoy, parse_hash
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.auth.throttle import LoginThrottle
@@ -79,6 +80,16 @@ class Authenticator:
         self._verified.clear()
         for login in list(self.logins):
             login.revalidate()
+
+    async def find_access_key(self, key_id: str) -> AccessKey | None:
+        """Look for a key that may be newer than this node's copy. Raises Unavailable if it cannot tell."""
+        current = await self.catch_up()
+        key = self.accounts.keys.get(key_id)
+        if key is None and not current:
+            raise Unavailable(
+                "the access key is wrong, or newer than this node's copy, which it cannot update now"
+            )
+        return key
 
     async def _retry(self, command: EnableAuthentication) -> None:
         while not await self._submit(command):

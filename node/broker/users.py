@@ -6,19 +6,22 @@ from functools import partial
 
 from msgspec import Struct
 
+from cluster.auth.access_keys import check_key
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.passwords import check_new_hash
 from cluster.model.account_commands import (
     AccountCommand,
     ChangeAdministrator,
     ChangePassword,
+    CreateAccessKey,
     CreateAccount,
+    DeleteAccessKey,
     DeleteAccount,
 )
 from cluster.model.field_tables import check_short_text
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
-from plait.wire.errors import NameInvalid
+from plait.wire.errors import NameInvalid, NotFound
 from plait.wire.passwords import normalize
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
@@ -27,6 +30,12 @@ from replication.runtime.environment import Clock, Tasks
 class UserInfo(Struct, frozen=True):
     name: str
     administrator: bool
+
+
+class AccessKeyInfo(Struct, frozen=True):
+    key_id: str
+    user: str
+    created_ms: int
 
 
 class UserAdmin:
@@ -57,6 +66,28 @@ class UserAdmin:
     def delete(self, name: str) -> Promise[None]:
         """Delete a user and close its connections. Fails with NotFound, or InUse for the last administrator."""
         return spawn_request(self._tasks, "delete user", self._submit(DeleteAccount(name, self._clock.wall_ms())))
+
+    def create_key(self, user: str, key_id: str, secret: str) -> Promise[None]:
+        """Store an access key. Fails with NotFound, BadRequest, AlreadyExists or LimitReached."""
+        check_key(key_id, secret)
+        command = CreateAccessKey(user, key_id, secret, self._clock.wall_ms())
+        return spawn_request(self._tasks, "create access key", self._submit(command))
+
+    def keys(self, user: str) -> Promise[list[AccessKeyInfo]]:
+        """List a user's access keys in creation order. Fails with NotFound."""
+        return spawn_request(self._tasks, "list access keys", self._keys(user))
+
+    def delete_key(self, user: str, key_id: str) -> Promise[None]:
+        """Fails with NotFound."""
+        command = DeleteAccessKey(user, key_id, self._clock.wall_ms())
+        return spawn_request(self._tasks, "delete access key", self._submit(command))
+
+    async def _keys(self, user: str) -> list[AccessKeyInfo]:
+        await self._metadata.read_barrier()
+        users = self._metadata.catalogue.definitions.users
+        if users.get(user) is None:
+            raise NotFound(f"there is no user {user!r:.300}; see `plait user list`")
+        return [AccessKeyInfo(key.key_id, user, key.created_ms) for key in users.keys.of(user)]
 
     async def _create(self, command: CreateAccount) -> None:
         name = check_short_text("user name", command.name, 1)

@@ -12,6 +12,7 @@ from typing import Any, Literal
 import anyio
 from anyio.abc import TaskStatus
 
+from plait.client.access_keys import AccessKey, create_key, delete_key, list_keys
 from plait.client.accumulator import (
     Accumulator,
     AccumulatorOptions,
@@ -225,6 +226,18 @@ class Client:
     async def delete_user(self, name: str) -> None:
         """Delete a user and close its connections. Raises NotFound, or InUse for the last administrator."""
         await self._connection.request(lambda: DeleteUser(0, name), Empty, idempotent=False)
+
+    async def create_access_key(self, *, user: str | None = None) -> AccessKey:
+        """Create SQS and SNS credentials for `user`, by default this client's. Raises NotFound or LimitReached."""
+        return await create_key(self._connection, user)
+
+    async def access_keys(self, *, user: str | None = None) -> Sequence[dict[str, Any]]:
+        """List a user's access keys, each with `key_id`, `user` and `created_ms`. Raises NotFound."""
+        return await list_keys(self._connection, user)
+
+    async def delete_access_key(self, key_id: str, *, user: str | None = None) -> None:
+        """Revoke an access key of `user`, by default this client's own. Raises NotFound."""
+        await delete_key(self._connection, key_id, user)
 
     async def grant(
         self,

@@ -14,6 +14,9 @@ CREATE_USER = 91
 LIST_USERS = 92
 SET_PASSWORD = 93
 DELETE_USER = 94
+CREATE_ACCESS_KEY = 108
+LIST_ACCESS_KEYS = 109
+DELETE_ACCESS_KEY = 110
 
 OPTION_SCRAM = "scram"
 """HELLO option: SCRAM's client-first-message, or "" from a client without credentials."""
@@ -62,6 +65,29 @@ class DeleteUser(Request):
     name: str
 
 
+@dataclass(slots=True)
+class CreateAccessKey(Request):
+    """Store an access key that the client generated. A retry with the same secret succeeds."""
+
+    KIND = CREATE_ACCESS_KEY
+    user: str
+    key_id: str
+    secret: str = field(repr=False)
+
+
+@dataclass(slots=True)
+class ListAccessKeys(Request):
+    KIND = LIST_ACCESS_KEYS
+    user: str
+
+
+@dataclass(slots=True)
+class DeleteAccessKey(Request):
+    KIND = DELETE_ACCESS_KEY
+    user: str
+    key_id: str
+
+
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("AUTHENTICATE", Authenticate, text(2_000)),
     request("CREATE_USER", CreateUser, NAME, text(), boolean),
@@ -69,4 +95,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("SET_PASSWORD", SetPassword, NAME, text()),
     request("SET_ADMINISTRATOR", SetAdministrator, NAME, boolean),
     request("DELETE_USER", DeleteUser, NAME),
+    request("CREATE_ACCESS_KEY", CreateAccessKey, NAME, text(), text()),
+    request("LIST_ACCESS_KEYS", ListAccessKeys, NAME),
+    request("DELETE_ACCESS_KEY", DeleteAccessKey, NAME, text()),
 )

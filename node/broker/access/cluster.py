@@ -11,7 +11,7 @@ from node.broker.access.permissions import Grant, NamespaceInfo, UserPermissions
 from node.broker.access.services import Services
 from node.broker.requests import map_result
 from node.broker.results import ClusterStatus, SettingInfo
-from node.broker.users import UserInfo
+from node.broker.users import AccessKeyInfo, UserInfo
 from replication.runtime.actor import Promise
 
 
@@ -57,8 +57,7 @@ class SessionUsers:
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password. Every user may change their own."""
-        if not name or name != self._guard.user:
-            self._guard.require_administrator("change another user's password")
+        self._require_self_or_administrator(name, "change another user's password")
         self._guard.log("change a password", name)
         return self._broker.users.set_password(name, password_hash)
 
@@ -69,6 +68,26 @@ class SessionUsers:
     def delete(self, name: str) -> Promise[None]:
         self._guard.administer("delete a user", name)
         return self._broker.users.delete(name)
+
+    def create_key(self, user: str, key_id: str, secret: str) -> Promise[None]:
+        self._require_self_or_administrator(user, "create another user's access key")
+        promise = self._broker.users.create_key(user, key_id, secret)
+        self._guard.log("create an access key", user, key_id=key_id)
+        return promise
+
+    def keys(self, user: str) -> Promise[list[AccessKeyInfo]]:
+        self._require_self_or_administrator(user, "list another user's access keys")
+        return self._broker.users.keys(user)
+
+    def delete_key(self, user: str, key_id: str) -> Promise[None]:
+        self._require_self_or_administrator(user, "delete another user's access key")
+        deleted = self._broker.users.delete_key(user, key_id)
+        # Logged on success only, because a wrong id may be a pasted secret.
+        return map_result(deleted, lambda _: self._guard.log("delete an access key", user, key_id=key_id))
+
+    def _require_self_or_administrator(self, user: str, action: str) -> None:
+        if not user or user != self._guard.user:
+            self._guard.require_administrator(action)
 
 
 class SessionPermissions:

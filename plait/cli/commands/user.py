@@ -10,6 +10,7 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from plait import BadRequest, Client
+from plait.cli.commands import access_keys
 from plait.cli.commands.permissions import grant, print_users, revoke
 from plait.cli.common.options import Flag, Options
 from plait.cli.common.output import print_json
@@ -20,6 +21,7 @@ from plait.password_file import read_password, read_password_file
 app = App(name="user", help="Manage users and their permissions.")
 app.command(grant)
 app.command(revoke)
+app.command(access_keys.app)
 
 PasswordFile = Annotated[
     str | None,
@@ -133,7 +135,7 @@ def demote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
 
 @app.command
 def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Delete a user with its permissions, and close its connections.
+    """Delete a user with its permissions and access keys, and close its connections.
 
     Parameters
     ----------
