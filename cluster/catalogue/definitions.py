@@ -15,6 +15,7 @@ from cluster.exchanges.virtual_hosts import VirtualHosts
 from cluster.model.definition_commands import (
     Bind,
     ClearPermissions,
+    ConfigureFanout,
     CreateVirtualHost,
     DeclareExchange,
     Definition,
@@ -58,10 +59,15 @@ class Definitions:
                 return self.exchanges.delete(command)
             case Bind():
                 self.exchanges.find(command.host, command.source)
-                self._check_destination(command)
+                if command.to == "queue":
+                    self._check_destination(command.host, command.destination)
                 return self.exchanges.bind(command)
             case Unbind():
                 return self.exchanges.unbind(command)
+            case ConfigureFanout():
+                if command.queue:
+                    self._check_destination(command.host, command.queue)
+                return self.exchanges.configure_fanout(command)
         self.hosts.find(command.host)
         match command:
             case SetPermissions():
@@ -84,14 +90,12 @@ class Definitions:
         self.users.drop_host(name)
         return True
 
-    def _check_destination(self, command: Bind) -> None:
-        if command.to != "queue":
-            return
-        namespace = self.hosts.namespace_of(command.host)
-        topic = self._topics.get(command.destination)
+    def _check_destination(self, host: str, name: str) -> None:
+        namespace = self.hosts.namespace_of(host)
+        topic = self._topics.get(name)
         if topic is None or topic.internal or unqualified(namespace, topic.name) is None:
             raise NotFound(
-                f"there is no queue or topic {command.destination!r:.300} in virtual host {command.host!r}; "
+                f"there is no queue or topic {name!r:.300} in virtual host {host!r}; "
                 "nothing was bound: create it first"
             )
 

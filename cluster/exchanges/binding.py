@@ -28,6 +28,11 @@ class Binding:
         return cbor2.dumps(row, canonical=True)
 
     @property
+    def is_plain(self) -> bool:
+        """Whether it binds a queue without a routing key or arguments. Only such a binding has attributes."""
+        return self.to == "queue" and not (self.routing_key or self.arguments)
+
+    @property
     def destination_key(self) -> tuple[str, ...]:
         """The key for finding bindings by destination: (queue name,) or (virtual host, exchange name)."""
         return (self.destination,) if self.to == "queue" else (self.host, self.destination)

@@ -92,10 +92,6 @@ class Bindings:
             del self._by_destination[destination]
         return True
 
-    def drop_host(self, host: str) -> None:
-        for each in self.all(host):
-            self.remove(each)
-
     def encoded(self) -> list[bytes]:
         """Return each binding encoded as CBOR, for the catalogue snapshot."""
         return list(self._by_key)

@@ -12,10 +12,11 @@ from typing import Any
 
 import cbor2
 
+from cluster.exchanges.attributes import RoutingAttributes
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.bindings import Bindings
 from cluster.exchanges.matchers import MATCH, MATCHERS, MATCHES
-from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
+from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.field_tables import Arguments, check_short_text, encode_arguments
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
 from plait.wire.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
@@ -67,6 +68,7 @@ class Exchanges:
         # Exchanges are immutable, so their snapshot rows are cached.
         self._encoded: dict[tuple[str, str], bytes] = {}
         self.bindings = Bindings()
+        self.attributes = RoutingAttributes()
 
     def __len__(self) -> int:
         return len(self._declared)
@@ -153,6 +155,28 @@ class Exchanges:
         self._remove_bindings([binding])
         return True
 
+    def configure_fanout(self, command: ConfigureFanout) -> bool:
+        """The caller checks that the queue exists.
+
+        Raises NotFound, NameInvalid, AlreadyExists, BadRequest or LimitReached.
+        """
+        host, name, queue = owner = command.host, command.exchange, command.queue
+        values = self.attributes.merged(owner, command.attributes)
+        binding = Binding(host, name, "queue", queue, "")
+        if command.create and not queue:
+            changed = self.declare(DeclareExchange(host, name, "fanout", True, False, False, {}, 0))
+        elif self.find(host, name).type != "fanout" or name in PREDECLARED:
+            raise BadRequest(f"exchange {name!r} is not a declared fanout exchange; nothing was changed")
+        elif command.create:
+            changed = self.bindings.add(binding)
+        elif queue and not self.bindings.has(binding):
+            raise NotFound(f"queue {queue!r} is not bound to exchange {name!r}; nothing was changed")
+        else:
+            changed = values != self.attributes.get(owner)
+        if changed:
+            self.attributes.put(owner, values)
+        return changed
+
     def drop_queue(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic."""
         self._remove_bindings(self.bindings.to_queue(name))
@@ -161,7 +185,7 @@ class Exchanges:
         """Remove the exchanges and bindings of a deleted virtual host."""
         for each in [each for each in self._declared.values() if each.host == host]:
             self._remove_exchange(each)
-        self.bindings.drop_host(host)
+        self._remove_bindings(self.bindings.all(host))
 
     def _check_endpoints(self, command: Bind | Unbind) -> Exchange:
         """Check that a binding's exchanges exist and may be bound, and return the source."""
@@ -183,6 +207,7 @@ class Exchanges:
         """Remove an exchange and return its bindings, which the caller must remove."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
+        self.attributes.drop((*key, ""))
         return [*self.bindings.from_exchange(*key), *self.bindings.to_exchange(*key)]
 
     def _remove_bindings(self, bindings: Iterable[Binding]) -> None:
@@ -192,6 +217,8 @@ class Exchanges:
             binding = waiting.pop()
             if not self.bindings.remove(binding):
                 continue
+            if binding.is_plain:
+                self.attributes.drop((binding.host, binding.source, binding.destination))
             source = self._declared.get((binding.host, binding.source))
             if (
                 source is not None
@@ -201,15 +228,19 @@ class Exchanges:
                 waiting += self._remove_exchange(source)
 
     def to_snapshot(self) -> list[list[bytes]]:
-        """Return [exchanges, bindings], with each item encoded as CBOR."""
-        return [list(self._encoded.values()), self.bindings.encoded()]
+        """Return [exchanges, bindings], then attributes if there are any, with each item encoded as CBOR."""
+        parts = [list(self._encoded.values()), self.bindings.encoded()]
+        return [*parts, attributes] if (attributes := self.attributes.encoded()) else parts
 
-    def restore(self, exchanges: Sequence[bytes], bindings: Sequence[bytes]) -> None:
+    def restore(
+        self, exchanges: Sequence[bytes], bindings: Sequence[bytes], attributes: Sequence[bytes] = ()
+    ) -> None:
         self._declared.clear()
         self._encoded.clear()
         for each in exchanges:
             self._store(Exchange(*cbor2.loads(each)))
         self.bindings.restore(bindings)
+        self.attributes.restore(attributes)
 
 
 def _exchange_from(command: DeclareExchange) -> Exchange:

@@ -13,7 +13,7 @@ from typing import Any, get_origin, get_type_hints
 import cbor2
 
 from cluster.model.account_commands import ACCOUNT_NUMBERS, AccountCommand
-from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, Definition
+from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, ConfigureFanout, Definition
 from cluster.model.features import (
     ACCOUNTING_FEATURE,
     AUTHENTICATION_FEATURE,
@@ -273,6 +273,8 @@ def _feature_of_kind(command: Command) -> int:
         return ACCOUNTING_FEATURE
     if type(command) in ACCOUNT_NUMBERS:
         return AUTHENTICATION_FEATURE
+    if isinstance(command, ConfigureFanout):
+        return ACCOUNTING_FEATURE
     if isinstance(command, ChangeTopic | ActivateFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
         return EXTENDED_OPERATIONS_FEATURE
     return DEFINITIONS_FEATURE if type(command) in NUMBERS else FIRST_FEATURE

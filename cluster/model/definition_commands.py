@@ -1,6 +1,6 @@
 """Catalogue commands for virtual hosts, exchanges, bindings, users and cluster settings.
 
-They require DEFINITIONS_FEATURE and are encoded by `cluster.model.commands`.
+They require DEFINITIONS_FEATURE, or level 6 for ConfigureFanout, and are encoded by `cluster.model.commands`.
 """
 
 from __future__ import annotations
@@ -81,6 +81,21 @@ class Unbind:
 
 
 @dataclass(frozen=True, slots=True)
+class ConfigureFanout:
+    """Set attributes of a fanout exchange, or of its binding to `queue` without a key or arguments."""
+
+    host: str
+    exchange: str
+    queue: str
+    """The qualified name of a queue, or empty for the exchange itself."""
+    create: bool
+    """Whether to create the exchange or binding with these attributes, and leave an existing one unchanged."""
+    attributes: Mapping[str, str | None] = field(hash=False)
+    """None removes an attribute."""
+    log_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class PutUser:
     """Create or update a user."""
 
@@ -138,6 +153,7 @@ Definition = (
     | DeleteExchange
     | Bind
     | Unbind
+    | ConfigureFanout
     | PutUser
     | DeleteUser
     | SetPermissions
@@ -155,4 +171,5 @@ NUMBERS: dict[type[Any], int] = {
     SetPermissions: 21,
     ClearPermissions: 22,
     ChangeClusterSettings: 23,
+    ConfigureFanout: 205,
 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 from zlib import crc32
 
@@ -125,6 +125,24 @@ class ExchangePublisher:
             accumulator = partitions[0 if len(partitions) == 1 else _partition(key, client, len(partitions))]
             copies.append(accumulator.add(client, value, key, delayed if is_delayed else packed, size_bytes))
         return copies[0] if len(copies) == 1 else _total(copies)
+
+    def publish_each(
+        self, exchange: str, copies: Sequence[tuple[Topic, bytes, Headers]], client: str
+    ) -> Promise[int]:
+        """Store a different message in each destination. Raises RecordTooLarge before storing any."""
+        plans = [self.plan(Destinations([topic]), exchange, "") for topic, _, _ in copies]
+        packed = [self._checked(headers) for _, _, headers in copies]
+        for plan, headers, (_, value, _) in zip(plans, packed, copies, strict=True):
+            size_bytes = len(value) + len(headers) + len(plan.packed_route_headers)
+            if size_bytes > plan.targets[0].record_limit_bytes:
+                raise too_large("message", size_bytes, plan.targets[0].record_limit_bytes)
+        sent = []
+        for plan, (_, value, pairs) in zip(plans, copies, strict=True):
+            try:
+                sent.append(self.publish(plan, value, None, pairs, client))
+            except PlaitError as error:
+                sent.append(rejected(error))
+        return _total(sent) if sent else resolved(0)
 
     def _checked(self, headers: Headers | bytes) -> bytes:
         """Validate and encode headers. Those that record an earlier route are dropped."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -10,7 +10,14 @@ from msgspec import Struct
 
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.table import Exchange
-from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
+from cluster.model.definition_commands import (
+    Bind,
+    ConfigureFanout,
+    DeclareExchange,
+    Definition,
+    DeleteExchange,
+    Unbind,
+)
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.exclusive_queues import ExclusiveQueues
@@ -93,6 +100,21 @@ class ExchangeAdmin:
 
         return spawn_request(self._tasks, "unbind", self._remove(namespace, command))
 
+    def configure_fanout(
+        self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
+    ) -> Promise[None]:
+        """Apply `ConfigureFanout`. Fails like `declare` and `bind`."""
+        check_short_text("exchange name", name)
+
+        def command(host: str) -> ConfigureFanout | None:
+            exchanges = self._definitions.exchanges
+            exchanges.attributes.merged((host, name, queue), attributes)  # keeps oversized ones out of the log
+            if queue:
+                self._check_owner(BindingInfo(name, queue), "")
+            return ConfigureFanout(host, name, queue, create, dict(attributes), 0)
+
+        return spawn_request(self._tasks, "configure fanout", self._change(namespace, command))
+
     def describe(self, namespace: str, name: str) -> Promise[ExchangeInfo]:
         async def describe() -> ExchangeInfo:
             return _exchange_info(self._definitions.exchanges.find(await self._host(namespace), name))
@@ -131,9 +153,7 @@ class ExchangeAdmin:
         await self._metadata.read_barrier()
         return self._definitions.hosts.name_of(namespace)
 
-    async def _change(
-        self, namespace: str, command_for: Callable[[str], DeclareExchange | DeleteExchange | Bind | Unbind | None]
-    ) -> None:
+    async def _change(self, namespace: str, command_for: Callable[[str], Definition | None]) -> None:
         """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
         command = command_for(await self._host(namespace))
         check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)

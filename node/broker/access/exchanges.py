@@ -37,15 +37,15 @@ class SessionExchanges:
         self._version = -1  # the catalogue version of the plans, which covers permissions too
 
     def declare(self, exchange: ExchangeInfo) -> Promise[None]:
-        self._require("configure", exchange.name)
+        self.require("configure", exchange.name)
         for alternate in map(exchange.arguments.get, ALTERNATE_ARGUMENTS):
             if alternate and isinstance(alternate, str):
-                self._require("read", exchange.name)
-                self._require("write", alternate)
+                self.require("read", exchange.name)
+                self.require("write", alternate)
         return self._broker.exchanges.declare(self._namespace, exchange)
 
     def delete(self, name: str, if_unused: bool = False) -> Promise[None]:
-        self._require("configure", name)
+        self.require("configure", name)
         return self._broker.exchanges.delete(self._namespace, name, if_unused)
 
     def bind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
@@ -57,7 +57,7 @@ class SessionExchanges:
         return self._broker.exchanges.unbind(self._namespace, binding, client)
 
     def describe(self, name: str) -> Promise[ExchangeInfo]:
-        if not self._may(name, *RIGHTS):
+        if not self.may(name, *RIGHTS):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
         return self._broker.exchanges.describe(self._namespace, name)
 
@@ -65,10 +65,10 @@ class SessionExchanges:
         """List the exchanges on which the user has any right."""
         self._guard.require_login()
         listed = self._broker.exchanges.names(self._namespace)
-        return map_result(listed, lambda found: [each for each in found if self._may(each.name, *RIGHTS)])
+        return map_result(listed, lambda found: [each for each in found if self.may(each.name, *RIGHTS)])
 
     def bindings(self, source: str) -> Promise[list[BindingInfo]]:
-        self._require("read", source)
+        self.require("read", source)
         unqualify = self._guard.names.unqualify
 
         def localized(found: list[BindingInfo]) -> list[BindingInfo]:
@@ -155,7 +155,7 @@ class SessionExchanges:
         return plan
 
     def _route(self, exchange: str, routing_keys: Sequence[str], headers: Headers | bytes) -> Destinations | None:
-        self._require("write", exchange)
+        self.require("write", exchange)
         start = find_exchange(self._catalogue, self._namespace, exchange)
         if start is not None and start.internal:
             raise PermissionDenied(
@@ -174,23 +174,23 @@ class SessionExchanges:
         guard = self._guard
         key = guard.names.qualify(name)
         is_local = guard.names.owner(key)[0] == self._namespace
-        if not (is_local and self._may(DEFAULT_EXCHANGE, "write")):
+        if not (is_local and self.may(DEFAULT_EXCHANGE, "write")):
             guard.require("write", key)
         return key
 
     def _authorized(self, binding: BindingInfo) -> BindingInfo:
         """Check the rights for a binding, and return it with a destination queue's key."""
-        self._require("read", binding.source)
+        self.require("read", binding.source)
         if binding.to == "queue":
             return replace(binding, destination=self._guard.key("write", binding.destination))
-        self._require("write", binding.destination)
+        self.require("write", binding.destination)
         return binding
 
-    def _require(self, right: Right, exchange: str) -> None:
-        if not self._may(exchange, right):
+    def require(self, right: Right, exchange: str) -> None:
+        if not self.may(exchange, right):
             self._guard.refuse(f"{right} permission on exchange {exchange or DEFAULT_EXCHANGE_ALIAS!r:.300}")
 
-    def _may(self, exchange: str, *rights: Right) -> bool:
+    def may(self, exchange: str, *rights: Right) -> bool:
         """An exchange belongs to the session's namespace, even if its name begins with another one."""
         names = self._guard.names
         key = names.prefix + (exchange or DEFAULT_EXCHANGE_ALIAS)

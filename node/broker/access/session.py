@@ -7,6 +7,7 @@ from node.broker.access.classic_groups import SessionClassicGroups
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
 from node.broker.access.exchanges import SessionExchanges
+from node.broker.access.fanouts import SessionFanouts
 from node.broker.access.groups import SessionGroups, SessionOffsets
 from node.broker.access.guard import Guard
 from node.broker.access.kafka_groups import SessionKafkaGroups
@@ -43,6 +44,7 @@ class BrokerSession:
         self.subscriptions = SessionSubscriptions(broker, guard)
         self.publisher = SessionPublisher(broker, guard)
         self.exchanges = SessionExchanges(broker, guard)
+        self.fanouts = SessionFanouts(broker, guard, self.exchanges)
         self.reader = SessionReader(broker, guard)
         self.logs = SessionLogs(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)

@@ -1,0 +1,72 @@
+"""Text attributes of fanout exchanges and their bindings, such as SNS tags and filter policies.
+
+Unlike arguments, attributes can change and are not part of an exchange's or binding's identity.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import cbor2
+
+from plait.wire.errors import LimitReached
+
+OWNER_BYTES_MAX = 64 << 10
+"""Maximum encoded size of the attributes of one exchange or binding."""
+TOTAL_BYTES_MAX = 16 << 20
+"""Maximum encoded size of all such attributes in a cluster."""
+
+Owner = tuple[str, str, str]
+"""(virtual host, exchange, bound queue). The queue is empty for the exchange itself."""
+
+
+class RoutingAttributes:
+    def __init__(self) -> None:
+        self._values: dict[Owner, dict[str, str]] = {}
+        self._encoded: dict[Owner, bytes] = {}
+        self._total_bytes = 0
+
+    def get(self, owner: Owner) -> Mapping[str, str]:
+        return self._values.get(owner, {})
+
+    def merged(self, owner: Owner, changes: Mapping[str, str | None]) -> dict[str, str]:
+        """Return the attributes after `changes`, in which None removes one. Raises LimitReached."""
+        values = {
+            name: value for name, value in sorted({**self.get(owner), **changes}.items()) if value is not None
+        }
+        size_bytes = len(_encode(owner, values))
+        if size_bytes > OWNER_BYTES_MAX:
+            raise LimitReached(
+                f"attributes of {size_bytes:,} bytes: an exchange or binding has at most {OWNER_BYTES_MAX:,}; "
+                "nothing was changed"
+            )
+        if values and self._total_bytes - len(self._encoded.get(owner, b"")) + size_bytes > TOTAL_BYTES_MAX:
+            raise LimitReached(
+                f"a cluster has at most {TOTAL_BYTES_MAX:,} bytes of exchange and binding attributes; nothing was "
+                "changed: delete some first"
+            )
+        return values
+
+    def put(self, owner: Owner, values: dict[str, str]) -> None:
+        self.drop(owner)
+        if values:
+            self._values[owner] = values
+            self._encoded[owner] = encoded = _encode(owner, values)
+            self._total_bytes += len(encoded)
+
+    def drop(self, owner: Owner) -> None:
+        self._values.pop(owner, None)
+        self._total_bytes -= len(self._encoded.pop(owner, b""))
+
+    def encoded(self) -> list[bytes]:
+        """Return each owner's attributes encoded as CBOR, for the catalogue snapshot."""
+        return list(self._encoded.values())
+
+    def restore(self, encoded: Sequence[bytes]) -> None:
+        self._values, self._encoded, self._total_bytes = {}, {}, 0
+        for host, exchange, queue, values in map(cbor2.loads, encoded):
+            self.put((host, exchange, queue), values)
+
+
+def _encode(owner: Owner, values: dict[str, str]) -> bytes:
+    return cbor2.dumps([*owner, values])

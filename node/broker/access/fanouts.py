@@ -1,0 +1,96 @@
+"""A session's fanout exchanges with their attributes, for publishers that give each queue its own copy (SNS).
+
+Lookups read this node's catalogue. Call `topology.refresh` first where a stale answer would do harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from cluster.catalogue.topics import Topic
+from cluster.exchanges.table import Exchange
+from node.broker.access.control import RIGHTS
+from node.broker.access.exchange_router import find_destinations, find_exchange
+from node.broker.access.exchanges import SessionExchanges
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from plait.wire.builder import Headers
+from plait.wire.errors import NotFound
+from plait.wire.exchanges import PREDECLARED
+from replication.runtime.actor import Promise
+
+
+class Subscriber(NamedTuple):
+    name: str
+    """The client's name for the queue or topic."""
+    topic: Topic
+    attributes: Mapping[str, str]
+    """The attributes of its binding."""
+
+
+class SessionFanouts:
+    def __init__(self, broker: Services, guard: Guard, exchanges: SessionExchanges) -> None:
+        self._broker = broker
+        self._guard = guard
+        self._exchanges = exchanges
+        self._namespace = guard.names.name
+        self._definitions = guard.catalogue.definitions
+
+    def configure(
+        self, name: str, attributes: Mapping[str, str | None], *, queue: str = "", create: bool = False
+    ) -> Promise[None]:
+        """Set attributes of an exchange, or of its binding to `queue`. None removes an attribute.
+
+        With `create`, create the exchange or binding with the attributes, and leave an existing one unchanged.
+        """
+        self._exchanges.require("read" if queue else "configure", name)
+        key = queue and self._guard.key("write", queue)
+        return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
+
+    def names(self) -> list[str]:
+        """List the fanout exchanges on which the user has any right, sorted."""
+        self._guard.require_login()
+        exchanges = self._definitions.exchanges.all(self._definitions.hosts.name_of(self._namespace))
+        return [each.name for each in exchanges if _is_fanout(each) and self._exchanges.may(each.name, *RIGHTS)]
+
+    def attributes(self, name: str) -> Mapping[str, str]:
+        """Return the attributes of an exchange. Raises NotFound."""
+        return self._definitions.exchanges.attributes.get((self._find(name).host, name, ""))
+
+    def bindings(self, name: str) -> dict[str, Mapping[str, str]]:
+        """Return the attributes of each binding without a key or arguments, by queue. Raises NotFound."""
+        host, table = self._find(name).host, self._definitions.exchanges
+        return {
+            self._guard.names.unqualify(each.destination): table.attributes.get((host, name, each.destination))
+            for each in table.bindings.from_exchange(host, name)
+            if each.is_plain
+        }
+
+    def subscribers(self, name: str) -> list[Subscriber]:
+        """List everything that the exchange routes to, for a user who may publish to it. Raises NotFound."""
+        self._exchanges.require("write", name)
+        host, attributes = self._find(name).host, self._definitions.exchanges.attributes
+        found = find_destinations(self._guard.catalogue, self._namespace, name, [""], {})
+        return [
+            Subscriber(self._guard.names.unqualify(topic.name), topic, attributes.get((host, name, topic.name)))
+            for topic in (found.topics if found else ())
+        ]
+
+    def publish(self, name: str, copies: Sequence[tuple[Subscriber, bytes, Headers]], client: str) -> Promise[int]:
+        """Store a value and headers for some of `subscribers(name)`, with the outcomes of `exchanges.publish`."""
+        self._exchanges.require("write", name)
+        messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
+        return self._broker.exchange_publisher.publish_each(name, messages, client)
+
+    def _find(self, name: str) -> Exchange:
+        if not self._exchanges.may(name, *RIGHTS):
+            self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
+        found = find_exchange(self._guard.catalogue, self._namespace, name)
+        if found is None or not _is_fanout(found):
+            raise NotFound(f"there is no fanout exchange {name!r:.300}; nothing was done: declare it first")
+        return found
+
+
+def _is_fanout(exchange: Exchange) -> bool:
+    return exchange.type == "fanout" and not exchange.internal and exchange.name not in PREDECLARED
