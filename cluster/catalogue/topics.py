@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 import cbor2
 
-from cluster.model.commands import ChangeTopic, CreateTopic, DeleteTopic, ResizeTopic
+from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic
 from cluster.model.names import check_queue_name, check_topic_name, is_internal
 from cluster.model.topic_settings import (
     Kind,
@@ -22,12 +22,15 @@ from cluster.model.topic_settings import (
     settings_to_mapping,
     settings_to_store,
 )
-from plait.wire.errors import AlreadyExists, LimitReached, NameInvalid, NotFound, SettingInvalid
+from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
 
 TOPICS_MAX = 100_000
 """Maximum topics and queues per cluster."""
 PARTITIONS_TOTAL_MAX = 200_000
 """Maximum partitions per cluster."""
+
+Expected = tuple[int, dict[str, str | int | bool]]
+"""The id and the `attributes` that a topic or queue must have for a conditional change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +145,12 @@ class Topics:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
         settings = settings_changed(existing.kind, existing.settings, command.settings)
         _check_dead_letter(existing.name, settings)
+        if isinstance(command, ChangeTopicIf):
+            if command.topic_id != existing.topic_id:
+                raise NotFound(f"{command.name} was deleted and recreated; nothing was changed")
+            is_repeat = "attributes" in command.settings and settings == existing.settings
+            if command.attributes != (existing.settings.attributes or {}) and not is_repeat:
+                raise InUse(f"another request changed {command.name} first; nothing was changed; try again")
         return existing, settings
 
     # Updates

@@ -162,6 +162,14 @@ class ChangeTopic:
 
 
 @dataclass(frozen=True, slots=True)
+class ChangeTopicIf(ChangeTopic):
+    """Change settings only if the id and the `attributes` are as expected (compare-and-set)."""
+
+    topic_id: int
+    attributes: Mapping[str, Any] = field(hash=False)
+
+
+@dataclass(frozen=True, slots=True)
 class Reassign:
     """Choose the nodes that should host a Raft group's replicas, with the preferred leader first."""
 
@@ -237,6 +245,7 @@ _NUMBERS: dict[type[Command], int] = {
     SetLiveness: 12,
     ChangeTopic: 30,
     ActivateFeatures: 75,
+    ChangeTopicIf: 185,
     **NUMBERS,
     **ACCOUNT_NUMBERS,
     **SUBSCRIPTION_NUMBERS,
@@ -269,7 +278,9 @@ def feature_of(command: Command) -> int:
 def _feature_of_kind(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
-    if isinstance(command, ChangeSubscription):
+    if isinstance(command, ChangeSubscription | ChangeTopicIf):
+        return ACCOUNTING_FEATURE
+    if isinstance(command, ChangeTopic) and "max_age_ms" in command.settings:
         return ACCOUNTING_FEATURE
     if type(command) in ACCOUNT_NUMBERS:
         return AUTHENTICATION_FEATURE

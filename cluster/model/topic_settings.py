@@ -62,8 +62,8 @@ DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 24 * 3_600_000
 DURATION_MS_MAX = 2**53
 """Longest `delay_ms` and `message_ttl_ms` (285,000 years)."""
-ATTRIBUTES_BYTES_MAX = 4_096
-"""Maximum size of the `attributes` of a topic or queue, as JSON."""
+ATTRIBUTES_BYTES_MAX = 32_768
+"""Maximum size of the `attributes` of a topic or queue, as JSON. An SQS queue's policy and 50 tags fit."""
 
 UNCHANGEABLE = {
     "partitions": "use `resize` to add partitions",
@@ -269,6 +269,10 @@ class QueueSettings:
     """The id of the owning connection. The queue is deleted when it closes. Clients pass True for their own."""
     max_priority: int = _setting(PRIORITY_MAX, integer_check(0, PRIORITY_MAX, "levels"), ACCOUNTING_FEATURE)
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
+    max_age_ms: int | None = _setting(
+        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), ACCOUNTING_FEATURE
+    )
+    """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
     attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
     """What a gateway records about the declaration. The broker uses it only to scale AMQP priorities."""
 

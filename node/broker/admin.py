@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec import convert
 
-from cluster.catalogue.topics import Topic
+from cluster.catalogue.topics import Expected, Topic
 from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
@@ -76,12 +76,13 @@ class TopicAdmin:
         """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
         return spawn_request(self._tasks, "resize", self._resize(name, partitions, replicas))
 
-    def change(self, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+    def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> Promise[TopicInfo]:
         """Change settings, and resolve once every partition has applied them.
 
-        Rejects with OutcomeUnknown if a partition does not confirm the change.
+        Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
+        attributes are not the `expected` ones.
         """
-        return spawn_request(self._tasks, "change", self._change(name, settings))
+        return spawn_request(self._tasks, "change", self._change(name, settings, expected))
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
         """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id."""
@@ -159,8 +160,8 @@ class TopicAdmin:
         await self._replicas.wait_opened(topic)
         return convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
 
-    async def _change(self, name: str, settings: dict[str, Any]) -> TopicInfo:
-        topic = await self._metadata.change(name, settings, self._limits.max_record_bytes)
+    async def _change(self, name: str, settings: dict[str, Any], expected: Expected | None) -> TopicInfo:
+        topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         barrier = SettingsBarrierRpc(self._metadata.catalogue.version)
         for number, pending in enumerate([self._rpc.call(group, barrier) for group in topic.groups]):
             try:

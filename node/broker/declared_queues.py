@@ -38,6 +38,9 @@ class QueueStatus:
     ready: int
     """Messages that are not leased. For a topic, all retained records."""
     consumers: int
+    leased: int = 0
+    delayed: int = 0
+    """The part of `ready` that waits for a delay to end."""
 
 
 class DeclaredQueues:
@@ -103,7 +106,9 @@ class DeclaredQueues:
         if touch and expires and not await self._apply(topic, Command.TOUCH):
             return None
         ready, consumers = sum(each.ready for each in counts), max(each.consumers for each in counts)
-        return QueueStatus(topic.topic_id, topic.kind, settings_to_mapping(topic.settings), ready, consumers)
+        leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
+        settings = settings_to_mapping(topic.settings)
+        return QueueStatus(topic.topic_id, topic.kind, settings, ready, consumers, leased, delayed)
 
     async def _delete(self, name: str, topic_id: int, if_empty: bool) -> bool:
         topic = self._metadata.catalogue.topic_by_id(topic_id)

@@ -19,13 +19,14 @@ import trio
 
 from cluster.catalogue.cluster_settings import validate_change
 from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
-from cluster.catalogue.topics import Topic
+from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import (
     AddNode,
     AllocateProducers,
     Bootstrap,
     ChangeNode,
     ChangeTopic,
+    ChangeTopicIf,
     Command,
     CreateTopic,
     DeleteTopic,
@@ -147,13 +148,16 @@ class Metadata:
         assert isinstance(topic, Topic)
         return topic
 
-    async def change(self, name: str, settings: dict[str, Any], record_limit_bytes: int) -> Topic:
+    async def change(
+        self, name: str, settings: dict[str, Any], record_limit_bytes: int, expected: Expected | None = None
+    ) -> Topic:
         """Change the settings of a topic or queue. Raises PlaitError."""
         known = self.catalogue.topic(name)
         if known is not None:
             settings_changed(known.kind, known.settings, settings, record_limit_bytes)
             check_applicable(known.kind, settings)
-        topic = await self.submit(ChangeTopic(name, settings, self._clock.wall_ms()))
+        change = name, settings, self._clock.wall_ms()
+        topic = await self.submit(ChangeTopic(*change) if expected is None else ChangeTopicIf(*change, *expected))
         assert isinstance(topic, Topic)
         return topic
 

@@ -42,6 +42,7 @@ from node.partition.orphaned_leases import OrphanedLeases
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.publish import Publish, PublishHandler, eviction_command
 from node.partition.queue_lifecycle import QueueLifecycle
+from node.partition.queue_retention import QueueRetention
 from node.partition.receive import CancelReceive, Receive, ReceiveHandler
 from node.partition.retention import Retention
 from node.partition.settings_barrier import configure_commands
@@ -105,6 +106,7 @@ class PartitionLeader:
             lambda: len(replica.topic.groups),
             self._request_housekeeping,
         )
+        self._queue_retention = QueueRetention(state, self.proposals, lambda: replica.topic.settings)
         self._orphans = OrphanedLeases(state, context.is_up)
         self._receives = ReceiveHandler(
             state, dispatcher, replica.policy, replica.lifecycle, self.proposals, replica.schedule_turn
@@ -353,6 +355,7 @@ class PartitionLeader:
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
         self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms))
+        self._queue_retention.check(log_time_ms)
         self._replica.cleaner.poll(log_time_ms)
 
     def _request_housekeeping(self) -> None:
@@ -372,6 +375,7 @@ class PartitionLeader:
             self._dispatcher.retry_ms,
             self._receives.next_ms,
             self._orphans.next_ms,
+            self._queue_retention.next_ms(),
             *self._expiry.deadlines_ms(),
         ):
             if due_ms is not None:

@@ -122,7 +122,9 @@ class Command(IntEnum):
     epoch is optional, and needs ACCOUNTING_FEATURE.
     """
     PURGE = 20
-    """(subscription, first, before, leased): drop a chunk of [first, before), including leases if `leased`."""
+    """(subscription, first, before, leased, reason): drop a chunk of [first, before), including leases if
+    `leased`. The discard reason is optional, and needs ACCOUNTING_FEATURE.
+    """
     CLAIM = 21
     """(subscription, consumer, lease_ms, ranges, idle_ms, limit, count_delivery): take over idle leases. Empty
     ranges match any record.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple
 
+from node.delivery.record_state import DELAYED
 from node.partition.actor import Partition
 from node.rpc.base import BaseRpc, LocalReplicas, linearizable_read, no_replica_error
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -18,6 +19,9 @@ class QueueCounts(NamedTuple):
     consumers: int
     ending: bool
     """Whether the queue is about to be deleted automatically."""
+    leased: int = 0
+    delayed: int = 0
+    """The part of `ready` that waits for a delay to end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +47,8 @@ def _count(partition: Partition) -> QueueCounts:
     state, dispatcher = partition.state, partition.dispatcher
     if not state.is_queue:
         return QueueCounts(state.next_offset - state.start_offset, 0, False)
-    leased = state.shared[QUEUE_SUBSCRIPTION].window.leased_count + dispatcher.soft.records(QUEUE_SUBSCRIPTION)
+    window = state.shared[QUEUE_SUBSCRIPTION].window
+    leased = window.leased_count + dispatcher.soft.records(QUEUE_SUBSCRIPTION)
     ready = max(0, state.backlog_records() - leased)
-    return QueueCounts(ready, dispatcher.consumer_count(QUEUE_SUBSCRIPTION), partition.lifecycle.is_ending)
+    consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
+    return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, min(ready, window.counts[DELAYED]))

@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec import convert
 
+from cluster.catalogue.topics import Expected
 from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
 from node.broker.access.control import RIGHTS
@@ -59,12 +60,12 @@ class SessionAdmin:
         self._guard.log("resize", key, partitions=partitions, replicas=replicas)
         return self._guard.localized(self._broker.admin.resize(key, partitions, replicas))
 
-    def change(self, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+    def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> Promise[TopicInfo]:
         guard = self._guard
         key, settings = guard.key("configure", name), guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
         guard.log("change settings", key)
-        return guard.localized(self._broker.admin.change(key, settings))
+        return guard.localized(self._broker.admin.change(key, settings, expected))
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
         key = self._guard.key("configure", name)

@@ -26,6 +26,7 @@ class TopicView:
     settings: Settings
     groups: tuple[int, ...]
     """The Raft group of each partition."""
+    created_ms: int = 0
 
     @property
     def partitions(self) -> int:
@@ -59,10 +60,10 @@ class SessionTopology:
         topic = self._guard.catalogue.topic_by_id(topic_id)
         return None if topic is None else self._if_visible(topic)
 
-    def topics(self) -> list[TopicView]:
-        """List the topics, without queues, on which the user has any right."""
+    def topics(self, kind: Kind = "topic") -> list[TopicView]:
+        """List the topics, or the queues, on which the user has any right."""
         self._guard.require_login()
-        return [view for topic in self._guard.catalogue.topics("topic") if (view := self._if_visible(topic))]
+        return [view for topic in self._guard.catalogue.topics(kind) if (view := self._if_visible(topic))]
 
     def rights(self, name: str) -> list[Right]:
         """Return the user's rights on a topic or queue, which need not exist."""
@@ -121,4 +122,4 @@ class SessionTopology:
 
 
 def _view(name: str, topic: Topic) -> TopicView:
-    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups)
+    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms)

@@ -25,15 +25,25 @@ def settings_barrier(state: State, _: int, log_time_ms: int, version: int) -> No
 
 
 def purge_step(
-    state: State, _: int, log_time_ms: int, subscription: str, first: int, before: int, leased: bool
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription: str,
+    first: int,
+    before: int,
+    leased: bool,
+    reason: str = PURGED,
 ) -> tuple[int, int, bool]:
-    """Return (records dropped, offset to resume at, whether the purge is complete)."""
+    """Return (records dropped, offset to resume at, whether the purge is complete).
+
+    The discard `reason` needs ACCOUNTING_FEATURE.
+    """
     shared = state.shared.get(subscription)
     if shared is None:
         return 0, before, True
     before = min(before, state.next_offset)
     dropped, until = purge.purge(shared, log_time_ms, first, before, leased)
-    shared.dropped_now[PURGED] += dropped
+    shared.dropped_now[reason] += dropped
     if shared.garbage:
         free_chunk(shared.garbage)
     return dropped, until, until >= before and not shared.garbage

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import pytest
 
-from cluster.model.commands import ChangeTopic, CreateTopic
+from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, feature_of
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
@@ -68,3 +69,30 @@ def test_change_requires_feature_level() -> None:
     harness = CatalogueHarness()
     harness.value(CreateTopic("queue", "orders", {}, 4))
     harness.refused(ChangeTopic("orders", {"lease_ms": 900}, 5), errors.Unavailable)
+
+
+def test_conditional_changes_lose_no_update() -> None:
+    random, harness = Random(23), modern()
+    queue = harness.value(CreateTopic("queue", "orders", {}, 4))
+    seen, accepted = [{}], {}
+    for number in range(60):
+        expected = random.choice(seen[-2:])
+        command = ChangeTopicIf(
+            "orders", {"attributes": expected | {f"k{number}": 1}}, 5, queue.topic_id, expected
+        )
+        if expected == accepted:
+            accepted = harness.value(command).settings.attributes
+            seen.append(accepted)
+            assert not harness.changes(command)  # a retry succeeds
+        else:
+            harness.refused(command, errors.InUse)
+        assert harness.restored().topic("orders").settings.attributes == accepted
+    assert 10 < len(accepted) < 60
+    harness.refused(ChangeTopicIf("orders", {}, 5, queue.topic_id + 1, accepted), errors.NotFound)
+
+
+@pytest.mark.parametrize(
+    "command", [ChangeTopic("orders", {"max_age_ms": 1}, 5), ChangeTopicIf("orders", {"paused": True}, 5, 2, {})]
+)
+def test_max_age_and_conditional_changes_require_level_six(command: ChangeTopic) -> None:
+    assert feature_of(command) == 6
