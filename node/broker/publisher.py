@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.topic_settings import record_limit_bytes
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
@@ -17,6 +18,7 @@ from node.replicas import Replicas
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
+from node.rpc.dedup import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
 from plait.wire.errors import BatchInvalid, NotFound, PlaitError
@@ -65,6 +67,18 @@ class Publisher:
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
         return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms))
+
+    def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
+        """Find the first messages that were published with deduplication ids, within the queue's window."""
+
+        async def find() -> Originals:
+            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            found: Originals = {}
+            for group in self._resolver.find(name).groups:
+                found |= await self._rpc.call(group, FindOriginalsRpc(dedup_ids)).wait()
+            return found
+
+        return spawn_request(self._tasks, "originals", find())
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Return (node id, client address) of the partition's leader, or (0, "") if it is local or unknown."""

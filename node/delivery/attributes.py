@@ -40,6 +40,8 @@ class RecordAttributes(NamedTuple):
     """The deduplication id, if any. A record that repeats a recent id is not delivered."""
     dedup_until_ms: int = 0
     """The log time at which the deduplication id is forgotten."""
+    message_id: str = ""
+    """What the deduplication table reports to the publishers of duplicates. Needs ACCOUNTING_FEATURE."""
 
     @property
     def is_plain(self) -> bool:
@@ -108,6 +110,10 @@ class AttributeIndex:
         if removed:
             self._orderings.assign(first, last, None)
         return heads
+
+    def grouped(self, first: int, last: int) -> list[tuple[str, int, int]]:
+        """Return (group, first, last) for the ranges in first..last that have a message group."""
+        return [(each.group, low, high) for low, high, each in self._orderings.within(first, last) if each.group]
 
     def priority_runs(self, first: int, last: int) -> Iterator[tuple[int, int, int]]:
         """Split first..last into (first, last, priority) ranges, omitting records blocked by a message group."""

@@ -89,6 +89,7 @@ class InflightWindow:
     def rebuild_indexes(self) -> Steps[None]:
         """Rebuild the indexes from `states`, yielding between chunks so the event loop is not blocked."""
         self._reset_indexes()
+        yield from self._rebuild_group_locks()
         for number, (first, last, state) in enumerate(self.states):
             self.counts[state.kind] += last - first + 1
             if state.suspicion:
@@ -105,6 +106,13 @@ class InflightWindow:
                 yield
         self.leases = yield from LeaseIndex.from_runs(self._leased_runs())
         self._deadlines = yield from SortedInts.build(self._deadline_keys())
+
+    def _rebuild_group_locks(self) -> Steps[None]:
+        for number, (first, last, state) in enumerate(self.states if len(self.attributes.groups) else ()):
+            if state.kind == LEASED:
+                self._lock_groups(first, last)
+            if number % STEP_ITEMS == 0:
+                yield
 
     def _leased_runs(self) -> Iterator[tuple[int, int, int, str]]:
         for first, last, state in self.states:
@@ -265,6 +273,18 @@ class InflightWindow:
                     for begin, end in self.attributes.leasable(log_time_ms, low, high):
                         yield begin, end, state
 
+    def followers(self, log_time_ms: int, head: int) -> Iterator[int]:
+        """Yield the records that follow the head of a message group, as long as they could be leased with it."""
+        attributes = self.attributes
+        for group, _, _ in attributes.grouped(head, head):
+            for offset in attributes.groups.after_head(group):
+                state = self.states.get(offset)
+                if state is None or state.kind != RETURNED or state.suspicion:
+                    return
+                if any(when_ms <= log_time_ms for _, _, when_ms in attributes.expiry.within(offset, offset)):
+                    return
+                yield offset
+
     def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
         """Count the ready records, up to `limit`, ahead of the next suspected poison message.
 
@@ -386,6 +406,8 @@ class InflightWindow:
             self.leases.settle(state.lease_id, last - first + 1)
             if self.lost_several and not self.leases.records(state.consumer):
                 self.lost_several.discard(state.consumer)
+            if self.attributes.records:
+                self._unlock_groups(first, last)
         elif state.kind == RETURNED:
             if not self.attributes:
                 self.ready.remove(first, last)
@@ -407,6 +429,17 @@ class InflightWindow:
             self.make_ready(first, last)
         else:
             self._add_deadline(first, state.until_ms)
+            if state.kind == LEASED and self.attributes.records:
+                self._lock_groups(first, last)
+
+    def _lock_groups(self, first: int, last: int) -> None:
+        for group, low, high in self.attributes.grouped(first, last):
+            self.attributes.groups.lock(group, low, high)
+
+    def _unlock_groups(self, first: int, last: int) -> None:
+        for group, low, high in self.attributes.grouped(first, last):
+            if (head := self.attributes.groups.unlock(group, low, high)) is not None:
+                self.offer(head, head)
 
     def enter_ready(self, first: int, last: int, priority: int) -> None:
         """Add new records without a message group as ready for delivery. Faster than `enter`."""

@@ -1,11 +1,14 @@
-"""Message groups: only the oldest unsettled record of each group can be leased, as in Amazon SQS FIFO queues.
+"""Message groups, as in Amazon SQS FIFO queues: a lease starts at the oldest unsettled record of a group, its head.
 
-This index is derived from the attributes of unsettled records.
+A lease may also take the records that follow the head. The group is then locked until none of them is leased.
+This index is derived from the attributes and states of unsettled records.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from itertools import islice
 
 from node.structures.incremental_free import Garbage
 
@@ -13,11 +16,12 @@ from node.structures.incremental_free import Garbage
 class MessageGroups:
     """One subscription's unsettled offsets by message group."""
 
-    __slots__ = ("_done", "_waiting")
+    __slots__ = ("_done", "_leased", "_waiting")
 
     def __init__(self) -> None:
         self._waiting: dict[str, deque[int]] = {}  # ascending offsets; never empty, and the head is unsettled
         self._done: set[int] = set()  # offsets that were purged or expired before reaching the head
+        self._leased: dict[str, set[int]] = {}  # no set is empty
 
     def __len__(self) -> int:
         """Count the groups that have unsettled records."""
@@ -27,9 +31,27 @@ class MessageGroups:
         self._waiting.setdefault(group, deque()).extend(range(first, last + 1))
 
     def head(self, group: str) -> int | None:
-        """Return the only offset of a group that may be leased, or None if the group is empty."""
-        waiting = self._waiting.get(group)
-        return waiting[0] if waiting else None
+        """Return a group's oldest offset, or None if the group is empty or only later records are leased."""
+        waiting, leased = self._waiting.get(group), self._leased.get(group)
+        return waiting[0] if waiting and (leased is None or waiting[0] in leased) else None
+
+    def after_head(self, group: str) -> Iterator[int]:
+        """Yield a group's unsettled offsets in order, except the first."""
+        return (offset for offset in islice(self._waiting[group], 1, None) if offset not in self._done)
+
+    def lock(self, group: str, first: int, last: int) -> None:
+        """Mark a group's records as leased."""
+        self._leased.setdefault(group, set()).update(range(first, last + 1))
+
+    def unlock(self, group: str, first: int, last: int) -> int | None:
+        """Mark a group's records as no longer leased. Return its head if this unblocks an earlier record."""
+        leased = self._leased[group]
+        leased.difference_update(range(first, last + 1))
+        if leased:
+            return None
+        del self._leased[group]
+        head = self._waiting[group][0]
+        return head if head < first else None
 
     def remove(self, group: str, first: int, last: int) -> int | None:
         """Mark a group's records as settled. Return the offset of the record that this unblocks, if any."""
@@ -51,3 +73,4 @@ class MessageGroups:
     def clear(self) -> None:
         self._waiting.clear()
         self._done.clear()
+        self._leased.clear()

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
 from node.delivery import record_state
@@ -199,6 +199,33 @@ class SharedSubscription:
                 records += last - first + 1
             (window.leases.add_late if late else window.leases.add)(lease_id, consumer, held, records)
         return granted if self.uncommitted is None else self._without_uncommitted(granted)
+
+    def lease_groups(
+        self, log_time_ms: int, lease_id: int, consumer: str, ranges: Sequence[Sequence[int]], lease_ms: int
+    ) -> list[Leased]:
+        """Like `lease`, but also lease the records in `ranges` that directly follow a message group's head."""
+        window = self.window
+        granted = self.lease(log_time_ms, lease_id, consumer, ranges, lease_ms)
+        wanted = {offset for first, last in ranges for offset in range(first, last + 1)}
+        followers: list[Leased] = []
+        for first, last, _ in granted:
+            for _, head, _ in window.attributes.grouped(first, last):
+                ((_, _, lease),) = window.runs(head, head)
+                for offset in list(takewhile(wanted.__contains__, window.followers(log_time_ms, head))):
+                    ((_, _, state),) = window.runs(offset, offset)
+                    leased = lease._replace(
+                        deliveries=state.deliveries + 1,
+                        first_delivery_ms=state.first_delivery_ms if state.deliveries else log_time_ms,
+                        excused=state.excused,
+                        suspicion=0,
+                    )
+                    window.leave(offset, offset, state)
+                    window.enter(offset, offset, leased)
+                    followers.append((offset, offset, leased.deliveries))
+        if followers:
+            held = normalize((first, last) for first, last, _ in followers)
+            window.leases.add_late(lease_id, consumer, held, len(followers))
+        return sorted(granted + followers)
 
     def make_durable(
         self, leased_ms: int, lease_id: int, consumer: str, ranges: Iterable[Sequence[int]], lease_ms: int
@@ -570,6 +597,7 @@ class SharedSubscription:
         for low, high, state in window.states.within(0, start_offset - 1):
             window.leave(low, high, state)
             count += high - low + 1
+        window.ready.remove(0, start_offset - 1)  # leaving a lease may have unlocked a message group
         window.finish(0, start_offset - 1)
         window.end = max(window.end, start_offset)
         return count

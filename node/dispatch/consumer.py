@@ -57,6 +57,8 @@ class Consumer:
     """Receives leased records, or an empty list when one of this consumer's leases has timed out."""
     on_closed: Callable[[PlaitError], None]
     options: DispatchOptions = DEFAULT_DISPATCH_OPTIONS
+    whole_groups: bool = False
+    """Whether a lease takes as many records of a message group as it can, instead of one."""
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
     acking: int = 0

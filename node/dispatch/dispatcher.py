@@ -20,6 +20,7 @@ from node.dispatch.lease_selector import LeaseSelector
 from node.dispatch.poison_isolation import isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.cache import RecordCache
+from node.structures.ranges import Range
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.environment import Tasks
 
@@ -93,6 +94,7 @@ class Dispatcher:
         self._behind = False
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
+        self._room = 0  # how many more records the rate limit allows the current subscription in this turn
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}
         self.now_ms = 0
@@ -213,6 +215,7 @@ class Dispatcher:
         for pool in self._pools.values():
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
             if available > 0:
+                self._room = room
                 consumers = pool.active() if single else pool.consumers.values()
                 self._choose_in_pool(pool, consumers, proposed_next, grant_max, available, grants)
         return grants
@@ -330,15 +333,18 @@ class Dispatcher:
             ready = turns[:available]
         for index, (consumer, credit) in enumerate(ready):
             left = min(credit, -(-available // (len(ready) - index)), grant_max)
+            if consumer.whole_groups:  # `available` counts only the first record of each message group
+                left = min(credit, self._room, grant_max)
             if left > 0 and pool.shared.window.suspects and not (left := self._isolate(pool, consumer, left)):
                 continue
             given = False
-            while left > 0 and (ranges := pool.selector.choose(left, proposed_next, self._ranges_left)):
+            while left > 0 and (ranges := self._select(pool, consumer, left, proposed_next)):
                 records = 0
                 for first, last in ranges:
                     self._ranges_left -= pool.shared.cost(first, last)
                     records += last - first + 1
                 left, available = left - records, available - records
+                self._room -= records
                 consumer.reserved += records
                 grants.append(Grant(consumer, ranges, records))
                 self._in_flight[grants[-1]] = None
@@ -349,6 +355,11 @@ class Dispatcher:
             del pool.consumers[consumer.consumer_id]
             pool.consumers[consumer.consumer_id] = consumer
         return available
+
+    def _select(self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int) -> list[Range]:
+        if consumer.whole_groups:
+            return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
+        return pool.selector.choose(limit, proposed_next, self._ranges_left)
 
     def _isolate(self, pool: _ConsumerPool, consumer: Consumer, wanted: int) -> int:
         """Return how many of `wanted` records the consumer may get while poison messages are being isolated."""

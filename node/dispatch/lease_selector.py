@@ -8,10 +8,11 @@ the meantime to avoid selecting them twice. A double selection would be wasteful
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
-from node.structures.ranges import Range
+from node.structures.ranges import Range, normalize
 
 
 class LeaseSelector:
@@ -66,6 +67,19 @@ class LeaseSelector:
                     chosen.append((offset, last))
             offset = taken[1] + 1
         return self._reserve(chosen, ranges_max)
+
+    def choose_groups(self, limit: int, next_offset: int, ranges_max: int, now_ms: int) -> list[Range]:
+        """Like `choose`, but take as many records of one message group as possible before the next group."""
+        window = self._shared.window
+        limit = min(limit, ranges_max)
+        offsets: list[int] = []
+        while len(offsets) < limit and (chosen := self.choose(1, next_offset)):
+            head = chosen[0][0]
+            offsets.append(head)
+            for offset in islice(window.followers(now_ms, head), limit - len(offsets)):
+                window.reserved.add(offset, offset)
+                offsets.append(offset)
+        return normalize((offset, offset) for offset in offsets)
 
     def _reserve(self, chosen: list[Range], budget: int) -> list[Range]:
         chosen = self._within_budget(chosen, budget)

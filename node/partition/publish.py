@@ -14,7 +14,7 @@ from typing import Any
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
@@ -429,6 +429,8 @@ class PublishHandler:
         if not publish.options or self.settings is None:
             return ()
         attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings))
+        if self.features() < ACCOUNTING_FEATURE:
+            attributes = [each._replace(message_id="") for each in attributes]
         if any(not each.is_plain for each in attributes) and not publish.header.is_transactional:
             self._unleasable.append(self.proposed_next)
         return attributes

@@ -29,7 +29,13 @@ class OptionRun(NamedTuple):
     delivery: Delivery
     amqp_priority: int = 0
     """The priority that an AMQP publisher gave them, which replaces that of `delivery`; or 0."""
+    message_id: str = ""
+    """The MESSAGE_ID header of a record with a deduplication id."""
 
+
+MESSAGE_ID = "sqs.id"
+"""The header with the id that the SQS gateway gave a message. The sender of a duplicate is told the original's."""
+MESSAGE_ID_BYTES = 36
 
 NO_OPTIONS = Delivery()
 _OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY}))).encode())
@@ -73,7 +79,7 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
     if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
         return None
     found: list[OptionRun] = []
-    cache: dict[bytes, tuple[Delivery, int]] = {}  # cache by encoded headers, which most records share
+    cache: dict[bytes, tuple[Delivery, int, str]] = {}  # cache by encoded headers, which most records share
     runs = header_runs(body, header.count)
     if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
         return None
@@ -90,7 +96,7 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
     return found
 
 
-def _read(headers: bytes, index: int) -> tuple[Delivery, int]:
+def _read(headers: bytes, index: int) -> tuple[Delivery, int, str]:
     pairs = read_headers(headers)
     try:
         delivery = read_delivery(pairs) or NO_OPTIONS
@@ -98,15 +104,17 @@ def _read(headers: bytes, index: int) -> tuple[Delivery, int]:
         raise BadRequest(f"record {index} of the batch: {error.message}") from error
     text = bytes(dict(pairs).get(AMQP_PRIORITY) or b"") if delivery.priority else b""
     amqp_priority = int(text) if text.isdigit() and len(text) <= 3 else 0
+    message_id = bytes(dict(pairs).get(MESSAGE_ID) or b"")[:MESSAGE_ID_BYTES] if delivery.dedup else b""
     # A native client that republishes a message with another priority may have copied the header.
-    return delivery, amqp_priority if min(amqp_priority, PRIORITY_MAX) == delivery.priority else 0
+    amqp_priority = amqp_priority if min(amqp_priority, PRIORITY_MAX) == delivery.priority else 0
+    return delivery, amqp_priority, message_id.decode(errors="replace")
 
 
 def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
-    for first, last, delivery, amqp_priority in option_runs:
+    for first, last, delivery, amqp_priority, message_id in option_runs:
         priority = priority_level(amqp_priority, settings.attributes) if amqp_priority else delivery.priority
         delay_ms = delivery.delay_ms
         if delay_ms is None:
@@ -123,6 +131,7 @@ def resolve_attributes(
             delivery.group,
             delivery.dedup,
             log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,
+            message_id,
         )
         if any(attrs[2:]):
             yield attrs

@@ -57,7 +57,9 @@ class Command(IntEnum):
     """
 
     LEASE = 1
-    """(subscription, consumer, lease_ms, ranges): lease records. The log position determines the lease id."""
+    """(subscription, consumer, lease_ms, ranges, whole_groups): lease records. The log position determines the
+    lease id. The last field is optional, needs ACCOUNTING_FEATURE, and allows several records of a message group.
+    """
     ACK = 2
     """(subscription, items): acknowledge leased records."""
     RETURN = 3
@@ -262,7 +264,7 @@ def encode_batch(
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
     if not attributes:
         return b"".join((_ENVELOPE.pack(VERSION, 0, log_time_ms, *forward_id), *batch_parts))
-    encoded = cbor2.dumps([list(attrs) for attrs in attributes])
+    encoded = cbor2.dumps([list(attrs if attrs.message_id else attrs[:-1]) for attrs in attributes])
     head = _ENVELOPE.pack(VERSION_ATTRIBUTES, HAS_ATTRIBUTES, log_time_ms, *forward_id)
     return b"".join((head, _LENGTH.pack(len(encoded)), encoded, *batch_parts))
 

@@ -5,6 +5,7 @@ from typing import Any
 from node.rpc import (
     browse,
     classic_groups,
+    dedup,
     groups,
     kafka_groups,
     partition,
@@ -58,6 +59,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     transactions.OpenOffsetsRpc,
     transactions.TransactionalCommandRpc,
     transactions.TransactionMarkerRpc,
+    dedup.FindOriginalsRpc,
     receive.ReceiveRpc,
     receive.CancelReceiveRpc,
     receive.SettleReceivedRpc,

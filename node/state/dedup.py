@@ -13,8 +13,8 @@ DEDUP_IDS_MAX = 500_000
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
-DedupEntry = tuple[str, int, int]
-"""(deduplication id, offset, expiry in log time)."""
+DedupEntry = tuple[str, int, int, str]
+"""(deduplication id, offset, expiry in log time, message id or "")."""
 
 
 class DedupTable:
@@ -33,16 +33,21 @@ class DedupTable:
         """Return whether the table is at its limit and its oldest id has not expired."""
         return len(self._entries) >= DEDUP_IDS_MAX and self._order[0][2] > log_time_ms
 
-    def record(self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int) -> int | None:
+    def record(self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = "") -> int | None:
         """Remember a stored record's id. Return the original's offset for a duplicate, otherwise None."""
         self.expire(log_time_ms)
         entry = self._entries.get(dedup_id)
         if entry is not None and entry[2] > log_time_ms:
             return entry[1]
         self._entries.pop(dedup_id, None)
-        self._entries[dedup_id] = entry = dedup_id, offset, until_ms
+        self._entries[dedup_id] = entry = dedup_id, offset, until_ms, message_id
         self._order.append(entry)
         return None
+
+    def original(self, dedup_id: str) -> tuple[int, str] | None:
+        """Return the (offset, message id) of the record that holds an id, or None if it has been forgotten."""
+        entry = self._entries.get(dedup_id)
+        return None if entry is None else (entry[1], entry[3])
 
     def expire(self, log_time_ms: int) -> None:
         """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
@@ -54,14 +59,14 @@ class DedupTable:
                 remaining -= 1
 
     def snapshot(self) -> Steps[list[bytes]]:
-        """Encode the (id, offset, expiry) rows, oldest first, yielding between chunks."""
-        return pack_rows(list(self._entries.values()))
+        """Encode the entries, oldest first, yielding between chunks. An empty message id is omitted."""
+        return pack_rows(entry if entry[3] else entry[:3] for entry in list(self._entries.values()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[DedupTable]:
         table = cls()
-        for number, (dedup_id, offset, until_ms) in enumerate(unpack_rows(snapshot)):
-            table._entries[dedup_id] = entry = dedup_id, offset, until_ms
+        for number, (dedup_id, offset, until_ms, *message_id) in enumerate(unpack_rows(snapshot)):
+            table._entries[dedup_id] = entry = dedup_id, offset, until_ms, "".join(message_id)
             table._order.append(entry)
             if number % STEP_ITEMS == 0:
                 yield

@@ -16,6 +16,7 @@ from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
+from node.rpc.dedup import Originals
 from plait.wire.errors import PlaitError
 from plait.wire.pinning import parse_pinned
 from replication.runtime.actor import Promise, rejected
@@ -35,6 +36,9 @@ class SessionPublisher:
         self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int = -1
     ) -> Promise[Published]:
         return self._publisher.publish(self._guard.key("write", name), partition, batch, client, wait_ms)
+
+    def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
+        return self._publisher.originals(self._guard.key("write", name), dedup_ids)
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Locate a partition after a publish to it. Never raises, since that publish may precede a revocation."""

@@ -17,12 +17,14 @@ def lease(
     consumer: str,
     lease_ms: int,
     ranges: list[list[int]],
+    whole_groups: bool = False,
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges."""
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
-    runs = shared.lease(log_time_ms, lease_id, consumer, ranges, lease_ms)
+    grant = shared.lease_groups if whole_groups else shared.lease
+    runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms)
     return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
 
 
