@@ -1,4 +1,4 @@
-"""Message groups, as in Amazon SQS FIFO queues: a lease starts at the oldest unsettled record of a group, its head.
+"""Message groups, as in Amazon SQS FIFO queues: a lease starts at a group's oldest unsettled record, its head.
 
 A lease may also take the records that follow the head. The group is then locked until none of them is leased.
 This index is derived from the attributes and states of unsettled records.

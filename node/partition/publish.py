@@ -14,7 +14,13 @@ from typing import Any
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import ACCOUNTING_FEATURE, ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES, check_features
+from cluster.model.features import (
+    ACCOUNTING_FEATURE,
+    ATTRIBUTES_FEATURE,
+    EXTENDED_OPERATIONS_FEATURE,
+    FEATURES,
+    check_features,
+)
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters

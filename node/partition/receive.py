@@ -156,6 +156,7 @@ class ReceiveHandler:
             request.promise.reject(error)
 
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
+        consumer.whole_groups = request.whole_groups
         waiting = self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
         shared.gaps = self._state.compaction
         self._dispatcher.add(consumer, shared)

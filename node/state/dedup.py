@@ -33,7 +33,9 @@ class DedupTable:
         """Return whether the table is at its limit and its oldest id has not expired."""
         return len(self._entries) >= DEDUP_IDS_MAX and self._order[0][2] > log_time_ms
 
-    def record(self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = "") -> int | None:
+    def record(
+        self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = ""
+    ) -> int | None:
         """Remember a stored record's id. Return the original's offset for a duplicate, otherwise None."""
         self.expire(log_time_ms)
         entry = self._entries.get(dedup_id)

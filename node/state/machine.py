@@ -309,7 +309,9 @@ class PartitionState:
         """Deduplicate a new batch's records and pass their attributes to the subscriptions."""
         for attrs in attributes:
             name, until_ms, message_id = attrs.dedup, attrs.dedup_until_ms, attrs.message_id
-            original_offset = self.dedup.record(name, attrs.first, log_time_ms, until_ms, message_id) if name else None
+            original_offset = (
+                self.dedup.record(name, attrs.first, log_time_ms, until_ms, message_id) if name else None
+            )
             for shared in self.shared.values():
                 if original_offset is None:
                     shared.add_records(log_time_ms, attrs)
