@@ -68,12 +68,13 @@ WILDCARD_HOSTS = ("0.0.0.0", "::")
 
 KAFKA_PORT = 9092
 AMQP_PORT = 5672
+SQS_PORT = 9324
 GATEWAY_RECORD_BYTES = 17 << 20
-"""The default record size limit with AMQP or Kafka: RabbitMQ's 16 MiB for the body, and room for properties."""
+"""The default record size limit with another protocol: RabbitMQ's 16 MiB for the body, and room for properties."""
 
 Address = tuple[str, int]
 HTTP = "http"
-LISTENERS = (HTTP, "native", "amqp", "kafka", "kafka_internal")
+LISTENERS = (HTTP, "native", "amqp", "kafka", "kafka_internal", "sqs")
 """Values of `OSError.filename` that attribute a bind error to a listener."""
 
 
@@ -97,11 +98,13 @@ class Addresses:
     amqp: Address | None = None
     kafka: Mapping[str, tuple[Address, Address]] = field(default_factory=dict)
     """The listen and advertised address of each Kafka listener. An advertised port of 0 means the bound port."""
+    sqs: Address | None = None
 
     @property
     def clients(self) -> dict[str, Address]:
         """The listen address of each enabled client protocol."""
-        listeners = {"native": self.native, "amqp": self.amqp} | {name: at for name, (at, _) in self.kafka.items()}
+        listeners = {"native": self.native, "amqp": self.amqp, "sqs": self.sqs}
+        listeners |= {name: at for name, (at, _) in self.kafka.items()}
         return {protocol: address for protocol, address in listeners.items() if address}
 
 
@@ -195,6 +198,7 @@ def find_addresses(settings: Settings) -> Addresses:
         _kafka_addresses(
             settings, native[0], peer_advertised if initial or join or settings.advertise_peer else None
         ),
+        _protocol_address("sqs", settings.sqs, (native[0], SQS_PORT) if settings.all_protocols else None),
     )
 
 
@@ -349,6 +353,13 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 kafka = KafkaGateway(tls.for_clients("kafka"), node.broker, *address, limits, options)
                 gateways.append(kafka)
                 metrics.sources.append(kafka.put_metrics)
+            if plan.addresses.sqs is not None:
+                from gateways.sqs.server import SqsGateway
+
+                has_tls = plan.client_certificate is not None
+                sqs = SqsGateway(tls.for_clients("sqs"), node.broker, *plan.addresses.sqs, limits, tls=has_tls)
+                gateways.append(sqs)
+                metrics.sources.append(sqs.put_metrics)
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             for each in gateways:
                 each.siblings = gateways
@@ -460,7 +471,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     from replication.storage.settings import StorageSettings
 
     addresses = plan.addresses
-    has_gateway = addresses.amqp or addresses.kafka
+    has_gateway = addresses.amqp or addresses.kafka or addresses.sqs
     record_bytes = settings.max_record_bytes or (GATEWAY_RECORD_BYTES if has_gateway else MAX_RECORD_BYTES)
     storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
     if settings.storage.min_free_bytes is not None:

@@ -1,0 +1,57 @@
+"""HTTP requests and responses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from http import HTTPStatus
+
+_STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus}
+
+
+@dataclass(slots=True)
+class HttpResponse:
+    status: int
+    headers: bytes
+    """Header lines that each end in CRLF, without Content-Length and Connection."""
+    body: bytes
+
+    def encode_head(self, connection: bytes) -> bytes:
+        """`connection` is a Connection header line, or empty."""
+        status_line = _STATUS_LINES[self.status]
+        return b"%s%s%sContent-Length: %d\r\n\r\n" % (status_line, self.headers, connection, len(self.body))
+
+
+class HttpRequest:
+    """A complete request, from the start of its handler until its response."""
+
+    __slots__ = (
+        "body",
+        "cancel",
+        "headers",
+        "is_http_10",
+        "keep_alive",
+        "long_poll",
+        "method",
+        "peer_host",
+        "respond",
+        "target",
+    )
+
+    peer_host: str
+    respond: Callable[[HttpResponse], None]
+    """Sends the response. Call it once, from any task. It does nothing after the client has left."""
+
+    def __init__(self, method: bytes, target: bytes, headers: dict[bytes, bytes]) -> None:
+        self.method = method
+        self.target = target
+        """The path and query as the client sent them, without decoding."""
+        self.headers = headers
+        """Values by lower-case name. Those of a repeated header are joined by commas, in order."""
+        self.body = b""
+        self.keep_alive = True
+        self.is_http_10 = False
+        self.cancel: Callable[[], None] | None = None
+        """Set by the handler, and called if the connection closes before the response."""
+        self.long_poll = False
+        """Set by the handler if a shutdown should cancel the request instead of waiting for it."""

@@ -1,0 +1,42 @@
+"""The listener of a gateway that speaks HTTP."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+
+from gateways.common.connection import Connection
+from gateways.common.counters import ListenerCounters
+from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.session import CLOSE, IDLE_TIMEOUT_S, HttpSession, status_of
+from gateways.common.limits import ListenerLimits
+from gateways.common.listener import CHECKS_PER_TIMEOUT, Listener
+from plait.wire.errors import PlaitError
+from replication.runtime.environment import Environment
+
+
+class HttpListener(Listener):
+    """Implements `session.Application`, together with its subclass."""
+
+    tls_scheme = "https://"
+    handshake = "HTTP request"
+    body_bytes_max: int
+
+    def __init__(self, env: Environment, host: str, port: int, limits: ListenerLimits) -> None:
+        super().__init__(env, host, port, limits, ListenerCounters())
+        self.heartbeat_interval_s = IDLE_TIMEOUT_S / CHECKS_PER_TIMEOUT
+
+    @abstractmethod
+    def handle(self, request: HttpRequest) -> None: ...
+
+    @abstractmethod
+    def refusal(self, status: int, message: str) -> HttpResponse: ...
+
+    def new_session(self, connection: Connection) -> HttpSession:
+        return HttpSession(self, self.limits, connection)
+
+    def encode_refusal(self, error: PlaitError) -> bytes:
+        response = self.refusal(status_of(error), error.message)
+        return response.encode_head(CLOSE) + response.body
+
+    def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
+        """Neither count nor log it, because closing an idle connection is routine in HTTP."""

@@ -1,0 +1,132 @@
+"""The path of a request: find its action, authenticate, decode, run the handler and encode the response."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping
+from functools import partial
+from typing import Any, get_type_hints
+
+import msgspec
+import trio
+
+from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.sqs import json_protocol, metrics, query_protocol, xml_responses
+from gateways.sqs.auth import Authenticator
+from gateways.sqs.errors import SNS, SQS, AwsError
+from gateways.sqs.query_protocol import Form
+from gateways.sqs.request import Context, Handler, Handlers, Request, Result
+from replication.runtime.actor import Promise
+
+
+class Route:
+    """A handler, with the decoders for the type of its second argument."""
+
+    def __init__(self, handler: Handler) -> None:
+        params = list(get_type_hints(handler).values())[1]
+        self.handler = handler
+        self.decoder = msgspec.json.Decoder(params, strict=False)
+        self.shape: Any = msgspec.inspect.type_info(params)
+
+
+class Dispatcher:
+    def __init__(self, context: Context, handlers: Mapping[str, Handlers]) -> None:
+        self.counters = metrics.Counters()
+        self._context = context
+        self._authenticator = Authenticator(context)
+        self._routes = {
+            (service, action): Route(handler)
+            for service, actions in handlers.items()
+            for action, handler in actions.items()
+        }
+
+    def handle(self, http: HttpRequest) -> None:
+        request = Request(self._context, http)
+        try:
+            form = self._identify(request)
+            pending = self._authenticator.authenticate(request)
+            result = self._call(request, form) if pending is None else self._call_after(pending, request, form)
+        except Exception as error:  # `_fail` logs a bug
+            self._fail(request, error)
+            return
+        if isinstance(result, Promise):
+            http.cancel = result.abandon
+            result.then(partial(self._on_done, request))
+        elif isinstance(result, dict):
+            self._reply(request, result)
+        else:
+            scope = trio.CancelScope()
+            http.cancel = scope.cancel
+            self._context.node.tasks.spawn("sqs request", self._await, request, result, scope)
+
+    def encode_error(self, error: AwsError, service: str = SQS, *, is_json: bool = False) -> HttpResponse:
+        self.counters.errors[error.shape] += 1
+        if is_json:
+            return json_protocol.encode_error(error, self._context.new_id())
+        return xml_responses.encode_error(service, error, self._context.new_id())
+
+    def _identify(self, request: Request) -> Form | None:
+        """Set the request's service and action. Return its form, if it uses the Query protocol."""
+        http, form = request.http, None
+        if http.method not in (b"POST", b"GET"):
+            raise AwsError("InvalidAction", f"The method {http.method.decode()} is not allowed; use POST.", 405)
+        if request.is_json:
+            action = http.headers[b"x-amz-target"].decode("latin-1").removeprefix(json_protocol.TARGET_PREFIX)
+        else:
+            form = query_protocol.parse_form(http)
+            action = str(form.get("Action", ""))
+            usual = SNS if (SNS, action) in self._routes and (SQS, action) not in self._routes else SQS
+            request.service = query_protocol.VERSIONS.get(str(form.get("Version")), usual)
+        if not action:
+            raise AwsError("MissingAction", "The request has no Action. This port serves SQS and SNS clients.")
+        if (request.service, action) not in self._routes:
+            raise AwsError("InvalidAction", f"The action {action[:100]} is not valid for this endpoint.")
+        request.action = action
+        http.long_poll = action == "ReceiveMessage"
+        self.counters.requests[request.service, action] += 1
+        return form
+
+    def _call(self, request: Request, form: Form | None) -> Result | Promise[Result] | Awaitable[Result]:
+        route = self._routes[request.service, request.action]
+        if form is None:
+            params = json_protocol.decode(request.http.body, route.decoder)
+        else:
+            params = query_protocol.decode(form, request.service, request.action, route.shape)
+        request.http.body = b""  # a long poll would hold it
+        return route.handler(request, params)
+
+    async def _call_after(self, authentication: Awaitable[None], request: Request, form: Form | None) -> Result:
+        await authentication
+        result = self._call(request, form)
+        if isinstance(result, dict):
+            return result
+        return await (result.wait() if isinstance(result, Promise) else result)
+
+    async def _await(self, request: Request, work: Awaitable[Result], scope: trio.CancelScope) -> None:
+        with scope:
+            try:
+                result = await work
+            except Exception as error:  # `_fail` logs a bug
+                self._fail(request, error)
+            else:
+                self._reply(request, result)
+
+    def _on_done(self, request: Request, promise: Promise[Result]) -> None:
+        if promise.error is not None:
+            self._fail(request, promise.error)
+        else:
+            self._reply(request, promise.result())
+
+    def _reply(self, request: Request, result: Result) -> None:
+        request_id = self._context.new_id()
+        try:
+            if request.is_json:
+                response = json_protocol.encode_result(result, request_id)
+            else:
+                response = xml_responses.encode_result(request.service, request.action, result, request_id)
+        except Exception as error:  # a result that cannot be encoded is a bug
+            self._fail(request, error)
+        else:
+            request.http.respond(response)
+
+    def _fail(self, request: Request, error: Exception) -> None:
+        request.http.respond(self.encode_error(request.error(error), request.service, is_json=request.is_json))

@@ -1,0 +1,7 @@
+"""Actions that send, receive and delete messages."""
+
+from __future__ import annotations
+
+from gateways.sqs.request import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,24 @@
+"""Prometheus metrics of the SQS gateway."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from node.monitoring.prometheus import Metric, Page
+
+REQUESTS = Metric("sqs_requests_total", "counter", "SQS and SNS requests.", ("service", "action"))
+ERRORS = Metric("sqs_errors_total", "counter", "SQS and SNS requests answered with an error.", ("code",))
+
+
+@dataclass(slots=True)
+class Counters:
+    requests: Counter[tuple[str, str]] = field(default_factory=Counter)
+    errors: Counter[str] = field(default_factory=Counter)
+
+
+def put(page: Page, counters: Counters) -> None:
+    for (service, action), count in counters.requests.items():
+        page.put(REQUESTS, count, service, action)
+    for code, count in counters.errors.items():
+        page.put(ERRORS, count, code)

@@ -1,0 +1,116 @@
+"""What a handler gets and returns. See the package's docstring for an example."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any, TypeVar, cast
+from urllib.parse import quote
+
+import msgspec
+import structlog
+
+from cluster.auth.principal import Principal
+from gateways.common.counters import ListenerCounters
+from gateways.common.http.messages import HttpRequest
+from gateways.sqs.addresses import ACCOUNT, DEFAULT_REGION
+from gateways.sqs.errors import SQS, AwsError, translate
+from node.broker import Broker, BrokerSession
+from plait.wire.errors import PlaitError
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Environment
+
+Result = dict[str, Any]
+Handler = Callable[["Request", Any], Result | Promise[Result] | Awaitable[Result]]
+Handlers = dict[str, Handler]
+S = TypeVar("S")
+
+_CREDENTIAL_REGION = re.compile(rb"(?:/|%2F)\d{8}(?:/|%2F)([a-z0-9-]{1,32})(?:/|%2F)")
+_HOST = re.compile(rb"[\w.:\[\]-]{1,260}")
+
+
+class Params(msgspec.Struct, rename="pascal"):
+    """The parameters of an action, or a structure within them. Unknown ones are ignored."""
+
+
+class QueueParams(Params):
+    queue_url: str
+
+
+@dataclass(slots=True)
+class Context:
+    """What all requests to one gateway share."""
+
+    env: Environment
+    node: Broker
+    """For authentication and tasks. Handlers use `Request.broker`, which checks permissions."""
+    counters: ListenerCounters
+    scheme: str
+    address: str = ""
+    """The listener's HOST:PORT, for requests without a Host header."""
+    _states: dict[object, Any] = field(default_factory=dict)
+
+    def state(self, kind: Callable[[Context], S]) -> S:
+        """Return a feature's state in this gateway, which is `kind(context)` on first use. All users share it."""
+        state = self._states.get(kind)
+        if state is None:
+            state = self._states[kind] = kind(self)
+        return cast(S, state)
+
+    def new_id(self) -> str:
+        """Return a random UUID."""
+        digits = f"{self.env.random.getrandbits(128):032x}"
+        return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
+
+
+class Request:
+    __slots__ = ("action", "broker", "context", "env", "http", "is_json", "principal", "service")
+
+    principal: Principal
+    broker: BrokerSession
+    """The caller's session. Another request on the same connection may have another one."""
+
+    def __init__(self, context: Context, http: HttpRequest) -> None:
+        self.context = context
+        self.env = context.env
+        self.http = http
+        self.service = SQS
+        self.action = ""
+        self.is_json = b"x-amz-target" in http.headers
+
+    @property
+    def region(self) -> str:
+        """The region that the client signed the request for."""
+        match = _CREDENTIAL_REGION.search(self.http.headers.get(b"authorization") or self.http.target)
+        return match[1].decode() if match else DEFAULT_REGION
+
+    @property
+    def endpoint(self) -> str:
+        """The gateway's URL as this client reaches it, which may be through a port mapping or a proxy."""
+        headers = self.http.headers
+        host = headers.get(b"host", b"")
+        scheme = "https" if headers.get(b"x-forwarded-proto") == b"https" else self.context.scheme
+        return f"{scheme}://{host.decode() if _HOST.fullmatch(host) else self.context.address}"
+
+    def queue_url(self, name: str) -> str:
+        return f"{self.endpoint}/{ACCOUNT}/{quote(name, safe='')}"
+
+    def arn(self, service: str, resource: str) -> str:
+        return f"arn:aws:{service}:{self.region}:{ACCOUNT}:{resource}"
+
+    def error(self, error: Exception) -> AwsError:
+        """Return the client's view of an error. Logs an unexpected exception."""
+        if isinstance(error, AwsError):
+            return error
+        if isinstance(error, PlaitError):
+            return translate(self.broker.names.error(error) if hasattr(self, "broker") else error, self.service)
+        self.context.counters.internal_errors += 1
+        structlog.get_logger("plait.gateways.sqs").error("request failed", action=self.action, exc_info=error)
+        return AwsError("InternalError", "the broker failed on this request; its log has the details")
+
+    def failure(self, entry_id: str, error: Exception) -> Result:
+        """Build an entry of a batch result's `Failed` list."""
+        failed = self.error(error)
+        code, is_sender = failed.code(self.service), failed.fault == "Sender"
+        return {"Id": entry_id, "SenderFault": is_sender, "Code": code, "Message": failed.message}

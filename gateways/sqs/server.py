@@ -1,0 +1,47 @@
+"""The SQS and SNS listener."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.server import HttpListener
+from gateways.common.limits import ListenerLimits
+from gateways.sqs import metrics
+from gateways.sqs.dispatch import Dispatcher
+from gateways.sqs.errors import AwsError
+from gateways.sqs.handlers import HANDLERS
+from gateways.sqs.request import Context
+from node.broker import Broker
+from node.monitoring.prometheus import Page
+from plait.wire.addresses import join_address
+from replication.runtime.environment import Environment
+
+
+class SqsGateway(HttpListener):
+    protocol = "sqs"
+    logger_name = "plait.gateways.sqs"
+    body_bytes_max = 7 << 20
+    """Room for 1 MiB of messages, of which JSON may escape each byte as six."""
+
+    def __init__(
+        self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits, *, tls: bool
+    ) -> None:
+        super().__init__(env, host, port, limits)
+        self._context = Context(env, broker, self.counters, "https" if tls else "http")
+        self._dispatcher = Dispatcher(self._context, HANDLERS)
+
+    async def start(self) -> tuple[str, int]:
+        address = await super().start()
+        self._context.address = join_address(*address)
+        return address
+
+    def handle(self, request: HttpRequest) -> None:
+        self._dispatcher.handle(request)
+
+    def refusal(self, status: int, message: str) -> HttpResponse:
+        shape = HTTPStatus(status).phrase.replace(" ", "").replace("-", "")
+        return self._dispatcher.encode_error(AwsError(shape, message, status))
+
+    def put_metrics(self, page: Page) -> None:
+        metrics.put(page, self._dispatcher.counters)
