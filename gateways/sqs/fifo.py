@@ -1,0 +1,92 @@
+"""FIFO queues: SQS's group and deduplication ids become Plait's message groups and deduplication ids."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+
+from gateways.sqs.errors import AwsError
+from gateways.sqs.message import DEDUP_ID, MESSAGE_ID
+from node.broker.access.session import BrokerSession
+from plait.wire import delivery
+
+_ID = re.compile("[!-~]{1,128}")
+_WRONG_QUEUE_TYPE = "The request include parameter that is not valid for this queue type."  # AWS's wording
+
+
+def ordering_headers(
+    attributes: Mapping[str, str], body: bytes, group_id: str | None, dedup_id: str | None, delay_s: int | None
+) -> list[tuple[str, bytes]]:
+    """Check a message's ids against its queue's SQS attributes, and return the headers to add. Raises AwsError."""
+    if group_id:
+        _check_id("MessageGroupId", group_id)
+    if attributes.get("FifoQueue") != "true":
+        if dedup_id:
+            raise _invalid("MessageDeduplicationId", dedup_id, _WRONG_QUEUE_TYPE)
+        return []  # here a group names a tenant, and orders nothing
+    if not group_id:
+        raise AwsError("MissingParameter", "The request must contain the parameter MessageGroupId.")
+    if delay_s:
+        raise _invalid("DelaySeconds", delay_s, _WRONG_QUEUE_TYPE)
+    headers = [(delivery.GROUP, group_id.encode())]
+    if dedup_id is not None:
+        _check_id("MessageDeduplicationId", dedup_id)
+    elif attributes.get("ContentBasedDeduplication") == "true":
+        dedup_id = sha256(body).hexdigest()
+        headers.append((DEDUP_ID, dedup_id.encode()))
+    else:
+        raise AwsError(
+            "InvalidParameterValue",
+            "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided "
+            "explicitly",
+        )
+    if attributes.get("DeduplicationScope") == "messageGroup":
+        # No client's id contains a space. The hash keeps the pair within the size limit of an id.
+        dedup_id = "group " + sha256(f"{group_id} {dedup_id}".encode()).hexdigest()
+    return [*headers, (delivery.DEDUP, dedup_id.encode())]
+
+
+async def originals(
+    session: BrokerSession, queue_name: str, sent: Sequence[Sequence[tuple[str, bytes | None]]]
+) -> list[tuple[str, str]]:
+    """Return the (MessageId, SequenceNumber) for each stored message, given its headers.
+
+    A duplicate gets those of the first message. Raises AwsError if that has been forgotten since.
+    """
+    headers = [dict(each) for each in sent]
+    dedup_ids = [(each[delivery.DEDUP] or b"").decode() for each in headers]
+    found = await session.publisher.originals(queue_name, dedup_ids).wait()
+    if not found.keys() >= set(dedup_ids):
+        raise AwsError("ServiceUnavailable", "The deduplication interval ended during the request. Try again.")
+    return [
+        (message_id or (each.get(MESSAGE_ID) or b"").decode(), sequence_number(offset))
+        for each, (offset, message_id) in zip(headers, map(found.__getitem__, dedup_ids), strict=True)
+    ]
+
+
+def sequence_number(offset: int) -> str:
+    """Use 20 digits like AWS, so that the numbers also sort as text."""
+    return str(10**19 + offset)
+
+
+def attempt_request_id(attempt_id: str) -> str:
+    """Return the receive request id for a ReceiveRequestAttemptId. Raises AwsError."""
+    _check_id("ReceiveRequestAttemptId", attempt_id)
+    return "sqs-attempt." + sha256(attempt_id.encode()).hexdigest()[:32]
+
+
+def expired_handle(handle: str) -> AwsError:
+    return _invalid("ReceiptHandle", handle, "The receipt handle has expired.")
+
+
+def _check_id(parameter: str, value: str) -> None:
+    if not _ID.fullmatch(value):
+        reason = f"{parameter} can only include alphanumeric and punctuation characters. 1 to 128 in length."
+        raise _invalid(parameter, ascii(value[:200])[1:-1], reason)
+
+
+def _invalid(parameter: str, value: object, reason: str) -> AwsError:
+    return AwsError(
+        "InvalidParameterValue", f"Value {value} for parameter {parameter} is invalid. Reason: {reason}"
+    )
