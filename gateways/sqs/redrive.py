@@ -1,7 +1,167 @@
-"""Actions on dead-letter queues and message move tasks."""
+"""Actions on dead-letter queues and message move tasks. A move task is a redrive that renews its messages."""
 
 from __future__ import annotations
 
-from gateways.sqs.request import Handlers
+from base64 import b64decode, b64encode
+from typing import Annotated
 
-HANDLERS: Handlers = {}
+import msgspec
+
+from gateways.sqs.addresses import arn_resource, queue_name
+from gateways.sqs.errors import SQS, AwsError, invalid_parameter
+from gateways.sqs.message import MESSAGE_ID
+from gateways.sqs.redrive_policy import find_queue, is_same_type
+from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
+from node.broker import NO_QUEUE, TARGET_DELETED, RedriveProgress, RedriveSpec, TaskRecord
+from plait.wire.errors import InUse
+
+SOURCES_MAX = 1_000
+_STATUSES = {"stopping": "CANCELLING", "running": "RUNNING", "stopped": "CANCELLED", "done": "COMPLETED"}
+"""A task has the first status that any of its partitions has."""
+_MISSING_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
+
+
+class ListSources(QueueParams):
+    next_token: str = ""
+    max_results: Annotated[int, msgspec.Meta(ge=1, le=SOURCES_MAX)] | None = None
+
+
+class StartTask(Params):
+    source_arn: str
+    destination_arn: str = ""
+    max_number_of_messages_per_second: Annotated[int, msgspec.Meta(ge=1, le=500)] | None = None
+
+
+class ListTasks(Params):
+    source_arn: str
+    max_results: Annotated[int, msgspec.Meta(ge=1, le=10)] = 1
+
+
+class CancelTask(Params):
+    task_handle: str
+
+
+class _Handle(msgspec.Struct, rename="camel"):
+    task_id: str
+    source_arn: str
+
+    def encode(self) -> str:
+        return b64encode(msgspec.json.encode(self)).decode()
+
+
+async def list_sources(request: Request, params: ListSources) -> Result:
+    name = queue_name(params.queue_url)
+    if await find_queue(request, request.arn(SQS, name)) is None:
+        raise AwsError("QueueDoesNotExist", "The specified queue does not exist.")
+    queues = await request.broker.admin.names("queue").wait()
+    sources = sorted(each.name for each in queues if each.settings.get("dead_letter") == name)
+    sources = [each for each in sources if each > params.next_token]
+    page = sources[: params.max_results or SOURCES_MAX]
+    result: Result = {"queueUrls": [request.queue_url(each) for each in page]}
+    if params.max_results and len(page) < len(sources):
+        result["NextToken"] = page[-1]
+    return result
+
+
+async def start_task(request: Request, params: StartTask) -> Result:
+    source = await _existing_queue(request, "SourceArn", params.source_arn)
+    target = params.destination_arn and await _existing_queue(request, "DestinationArn", params.destination_arn)
+    if target and not is_same_type(source, target):
+        raise invalid_parameter(SQS, "The source and the destination must both be FIFO or standard queues.")
+    if not await _is_dead_letter_queue(request, source):
+        raise invalid_parameter(SQS, "Source queue must be configured as a Dead Letter Queue.")
+    # An SDK sends the same invocation id with each retry, so a retry finds its own task.
+    invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"")[:64].decode("latin-1")
+    token, rate_per_s = invocation or request.context.new_id(), params.max_number_of_messages_per_second or 0
+    spec = RedriveSpec(token, target, id_header=MESSAGE_ID, rate_per_s=rate_per_s)
+    try:
+        await request.broker.queues.redrive(source, spec).wait()
+    except InUse:
+        raise invalid_parameter(
+            SQS,
+            "There is already a task running. Only one active task is allowed for a source queue arn at a given "
+            "time.",
+        )
+    return {"TaskHandle": _Handle(token, params.source_arn).encode()}
+
+
+async def list_tasks(request: Request, params: ListTasks) -> Result:
+    source = await _existing_queue(request, "SourceArn", params.source_arn)
+    tasks = _by_token(await request.broker.queues.redrives(source).wait())
+    latest = list(tasks.values())[: params.max_results]
+    return {"Results": [_describe(request, params.source_arn, parts) for parts in latest]}
+
+
+async def cancel_task(request: Request, params: CancelTask) -> Result:
+    try:
+        handle = msgspec.json.decode(b64decode(params.task_handle, validate=True), type=_Handle)
+    except (ValueError, msgspec.DecodeError):
+        raise invalid_parameter(SQS, "Value for parameter TaskHandle is invalid.")
+    source, queues = await _existing_queue(request, "SourceArn", handle.source_arn), request.broker.queues
+    parts = _by_token(await queues.redrives(source).wait()).get(handle.task_id)
+    if parts is None:
+        raise AwsError("ResourceNotFoundException", "Task does not exist.")
+    if _status(parts) in ("RUNNING", "CANCELLING"):
+        parts = _by_token(await queues.redrives(source, stop=True).wait()).get(handle.task_id, parts)
+    elif _status(parts) != "CANCELLED":  # a retry of a cancel succeeds
+        raise AwsError("ResourceNotFoundException", "The task has ended. Only a running task can be cancelled.")
+    return {"ApproximateNumberOfMessagesMoved": sum(each.moved for each in parts)}
+
+
+async def _existing_queue(request: Request, parameter: str, arn: str) -> str:
+    if arn_resource(arn, SQS) is None:
+        raise invalid_parameter(SQS, f"Value {arn[:200]} for parameter {parameter} is not the ARN of a queue.")
+    queue = await find_queue(request, arn)
+    if queue is None:
+        message = f"The resource that you specified for the {parameter} parameter doesn't exist."
+        raise AwsError("ResourceNotFoundException", message)
+    return queue.name
+
+
+async def _is_dead_letter_queue(request: Request, name: str) -> bool:
+    return any(each.settings.get("dead_letter") == name for each in await request.broker.admin.names("").wait())
+
+
+def _by_token(progress: list[RedriveProgress]) -> dict[str, list[TaskRecord]]:
+    """Group the partitions' records by task, newest first."""
+    tasks: dict[str, list[TaskRecord]] = {}
+    for partition in progress:
+        for task in partition.tasks or ():
+            tasks.setdefault(task.token, []).append(task)
+    return tasks
+
+
+def _status(parts: list[TaskRecord]) -> str:
+    states = {each.state for each in parts}
+    status = next(status for state, status in _STATUSES.items() if state in states)
+    return "FAILED" if status == "COMPLETED" and any(each.stayed for each in parts) else status
+
+
+def _describe(request: Request, source_arn: str, parts: list[TaskRecord]) -> Result:
+    first, status = parts[0], _status(parts)
+    entry: Result = {
+        "Status": status,
+        "SourceArn": source_arn,
+        "ApproximateNumberOfMessagesMoved": sum(each.moved for each in parts),
+        "ApproximateNumberOfMessagesToMove": sum(each.total for each in parts),
+        "StartedTimestamp": first.started_ms,
+    }
+    if status == "RUNNING":
+        entry["TaskHandle"] = _Handle(first.token, source_arn).encode()
+    if status == "FAILED":
+        reason = next(reason for each in parts for reason, _ in each.stayed)
+        missing = reason in (TARGET_DELETED, NO_QUEUE)
+        entry["FailureReason"] = _MISSING_QUEUE if missing else "CouldNotDetermineMessageSource"
+    if first.target:
+        entry["DestinationArn"] = request.arn(SQS, first.target)
+    if first.rate_per_s:
+        entry["MaxNumberOfMessagesPerSecond"] = first.rate_per_s
+    return entry
+
+
+HANDLERS: Handlers = {
+    "ListDeadLetterSourceQueues": list_sources,
+    "StartMessageMoveTask": start_task,
+    "ListMessageMoveTasks": list_tasks,
+    "CancelMessageMoveTask": cancel_task,
+}

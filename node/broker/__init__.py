@@ -46,7 +46,8 @@ from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
-from node.state.redrive import NO_LIMIT, RedriveSpec, TaskRecord
+from node.partition.redrive_mover import NO_QUEUE
+from node.state.redrive import NO_LIMIT, TARGET_DELETED, RedriveSpec, TaskRecord
 
 __all__ = [
     "ANONYMOUS",
@@ -54,8 +55,10 @@ __all__ = [
     "FENCED",
     "LEASE_MS_MAX",
     "NO_LIMIT",
+    "NO_QUEUE",
     "PARTITIONS_MAX",
     "REPLICAS_MAX",
+    "TARGET_DELETED",
     "Attachment",
     "BindingInfo",
     "Broker",
