@@ -1,4 +1,4 @@
-"""Starts clusters of Plait, RabbitMQ and Kafka on free loopback ports, with default settings where possible."""
+"""Starts clusters of Plait and its peers on free loopback ports, with default settings where possible."""
 
 from __future__ import annotations
 
@@ -33,17 +33,18 @@ class Cluster:
 def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
-    ports = free_ports(5 * nodes)
-    native, peer, http, amqp, kafka = ([f"127.0.0.1:{port}" for port in ports[n::5]] for n in range(5))
+    ports = free_ports(6 * nodes)
+    native, peer, http, amqp, kafka, sqs = ([f"127.0.0.1:{port}" for port in ports[n::6]] for n in range(6))
     ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
     for n in range(nodes):
         flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
-        flags += ["--amqp", amqp[n], "--kafka", kafka[n]]
+        flags += ["--amqp", amqp[n], "--kafka", kafka[n], "--sqs", sqs[n]]
         if nodes > 1:
             flags += ["--initial", ",".join(peer)]
         processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)
     processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
-    return Cluster(processes, nodes, {"native": ports[0], "amqp": ports[3], "kafka": ports[4]}, connect=connect)
+    first_ports = {"native": ports[0], "amqp": ports[3], "kafka": ports[4], "sqs": ports[5]}
+    return Cluster(processes, nodes, first_ports, connect=connect)
 
 
 def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
@@ -111,6 +112,32 @@ def kafka(processes: Processes, nodes: int) -> Cluster:
         processes.spawn(*java, "kafka.Kafka", file)
     wait_for_ports(processes, clients)
     return Cluster(processes, nodes, {"kafka": clients[0]})
+
+
+def moto(processes: Processes, nodes: int) -> Cluster:
+    """Start one process that keeps its queues in memory, whatever `nodes` is."""
+    (port,) = free_ports(1)
+    variables = {"AWS_ACCESS_KEY_ID": "x", "AWS_SECRET_ACCESS_KEY": "x", "AWS_EC2_METADATA_DISABLED": "true"}
+    processes.spawn(install.moto(), "--host", "127.0.0.1", "--port", port, variables=variables)
+    wait_for_ports(processes, [port])
+    return Cluster(processes, 1, {"sqs": port})
+
+
+def elasticmq(processes: Processes, nodes: int) -> Cluster:
+    """Start one process that keeps its queues in memory, whatever `nodes` is."""
+    (port,) = free_ports(1)
+    settings = {
+        "node-address.host": "127.0.0.1",
+        "node-address.port": port,
+        "rest-sqs.bind-hostname": "127.0.0.1",
+        "rest-sqs.bind-port": port,
+        "rest-stats.enabled": "false",
+        "pekko.http.server.max-connections": 4096,  # for the long polls
+    }
+    flags = [f"-D{key}={value}" for key, value in settings.items()]
+    processes.spawn("java", "-Xmx1g", *flags, "-cp", f"{install.elasticmq()}/*", "org.elasticmq.server.Main")
+    wait_for_ports(processes, [port])
+    return Cluster(processes, 1, {"sqs": port})
 
 
 def wait_for_ports(processes: Processes, ports: list[int]) -> None:

@@ -16,6 +16,8 @@ ROOT = Path(__file__).resolve().parents[2]
 PYTHON_VERSION = "3.14"
 RABBITMQ_VERSION = "4.2.5"
 KAFKA_VERSION = "4.3.1"
+ELASTICMQ_VERSION = "1.7.1"
+MOTO_VERSION = "5.2.7"
 CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
 NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
 """Git pathspecs of files that cannot change the wheel."""
@@ -44,14 +46,34 @@ def rabbitmq() -> Path:
 
 def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory: str = "kafka") -> Path:
     """Return the directory of the jars that these Maven artifacts of Kafka need."""
+    return _maven(directory, "org.apache.kafka", artifacts, KAFKA_VERSION)
+
+
+def elasticmq() -> Path:
+    """Return the directory of ElasticMQ's jars."""
+    return _maven("elasticmq", "org.elasticmq", ("elasticmq-server_2.13",), ELASTICMQ_VERSION)
+
+
+def moto() -> Path:
+    """Return moto's server program."""
+    folder = cache() / f"moto-{MOTO_VERSION}"
+    if not (folder / "complete").exists():
+        print(f"installing moto {MOTO_VERSION}", file=sys.stderr)
+        run(base_python(), "-m", "venv", "--clear", folder)
+        run(folder / "bin/python", "-m", "pip", "install", f"moto[sqs]=={MOTO_VERSION}", "flask", "flask-cors")
+        (folder / "complete").touch()
+    return folder / "bin/moto_server"
+
+
+def _maven(directory: str, group: str, artifacts: tuple[str, ...], version: str) -> Path:
     folder = cache() / directory
-    if not (folder / f"libs/{artifacts[0]}-{KAFKA_VERSION}.jar").exists():
-        print(f"installing {artifacts[0]} {KAFKA_VERSION}", file=sys.stderr)
+    if not (folder / f"libs/{artifacts[0]}-{version}.jar").exists():
+        print(f"installing {artifacts[0]} {version}", file=sys.stderr)
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         dependencies = "".join(
-            f"<dependency><groupId>org.apache.kafka</groupId><artifactId>{name}</artifactId>"
-            f"<version>{KAFKA_VERSION}</version></dependency>"
+            f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId>"
+            f"<version>{version}</version></dependency>"
             for name in artifacts
         )
         (folder / "pom.xml").write_text(

@@ -67,7 +67,7 @@ def started(
         cluster = start(processes, nodes)
         elapsed_s = time.perf_counter() - processes.first_spawn_s
         time.sleep(SETTLE_S)
-        yield cluster, table.Startup(elapsed_s, processes.memory_bytes() / nodes)
+        yield cluster, table.Startup(elapsed_s, processes.memory_bytes() / cluster.nodes)
 
 
 def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -> tuple[list[str], str]:

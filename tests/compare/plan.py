@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 
 from tests.compare import brokers, install
@@ -67,6 +67,21 @@ KAFKA_CLIENT = _kafka_throughput() | {
     ),
 }
 
+
+def _round_trip(title: str, connections: int, queues: int, batch: int = 1) -> Workload:
+    options = {"size_bytes": 100, "connections": connections, "queues": queues, "batch": batch}
+    return Workload(f"SQS send, receive and delete, {title}", "round_trip", options, same_client=True)
+
+
+SQS_CLIENT = {
+    "sqs-send": replace(_publish("SQS send, 50 connections", 50, 1), same_client=True),
+    "sqs-1": _round_trip("1 connection", 1, 1),
+    "sqs-spread": _round_trip("10 connections, 10 queues", 10, 10),
+    "sqs-shared": _round_trip("50 connections, one queue", 50, 1),
+    "sqs-batch": _round_trip("batches of 10, 10 connections, one queue", 10, 1, batch=10),
+    "sqs-idle": Workload("SQS, 2,000 waiting long polls", "long_poll", {"connections": 2000}, same_client=True),
+}
+
 WORKLOADS = {
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
@@ -79,6 +94,7 @@ WORKLOADS = {
     "batched-1k": Workload("Batched, 1 KB", "batched", {"size_bytes": 1000}),
     "amqp-idle": Workload("AMQP, 5,000 idle connections", "idle", {"connections": 5000}, same_client=True),
     **KAFKA_CLIENT,
+    **SQS_CLIENT,
 }
 
 PEERS = {
@@ -94,5 +110,14 @@ PEERS = {
         ("batched-100", "batched-1k", *KAFKA_CLIENT),
         "kafka",
         warm_up=("batched-100", "kafka-produce-1k-lz4", "kafka-consume-100", "kafka-latency"),
+    ),
+    # Concurrent receives from one of moto's queues return the same message.
+    "moto": Peer(f"moto {install.MOTO_VERSION}", brokers.moto, ("sqs-send", "sqs-1", "sqs-spread"), "sqs"),
+    "elasticmq": Peer(
+        f"ElasticMQ {install.ELASTICMQ_VERSION}",
+        brokers.elasticmq,
+        tuple(SQS_CLIENT),
+        "sqs",
+        warm_up=("sqs-shared", "sqs-batch"),
     ),
 }

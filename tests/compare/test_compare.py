@@ -51,7 +51,16 @@ def test_kafka_workload_runs_on_plait(cluster, name, options):
     assert (result.p99_s is not None) == (name == "kafka-latency")
 
 
-@pytest.mark.parametrize(("protocol", "options"), [("amqp", {"connections": 100}), ("kafka", {"partitions": 10})])
+@pytest.mark.parametrize("name", ["sqs-send", "sqs-shared", "sqs-batch"])
+def test_sqs_workload_runs_on_plait(cluster, name):
+    (result,) = measure(PYTHON, [(cluster, "sqs")], WORKLOADS[name], rounds=1, round_s=0.1)
+    assert min(result.rate, result.cpu_s, result.p50_s) > 0
+
+
+@pytest.mark.parametrize(
+    ("protocol", "options"),
+    [("amqp", {"connections": 100}), ("kafka", {"partitions": 10}), ("sqs", {"connections": 100})],
+)
 def test_idle_workload_reports_only_memory_and_cpu(cluster, protocol, options):
     workload = replace(WORKLOADS[f"{protocol}-idle"], options=options)
     (result,) = measure(PYTHON, [(cluster, protocol)], workload, rounds=1, round_s=0.1)

@@ -18,6 +18,7 @@ CONNECTS_AT_ONCE = 50
 DISTINCT_BODIES = 2_000
 READ_AT_ONCE = 1_000
 PACE_S = 0.001
+LONG_POLL_S = 20
 NO_PAUSES = {"fetch.queue.backoff.ms": 1, "fetch.wait.max.ms": 10}
 """By default, librdkafka pauses for 1 s when its buffer is full, and a rewind waits for a 500 ms long poll."""
 
@@ -194,6 +195,62 @@ async def poll_idle(client, name, *, partitions):
 
     async def run(until_s):
         assert not reader.read(1, until_s - perf_counter())
+        return 0, []
+
+    return run
+
+
+async def round_trip(client, name, *, size_bytes, connections, queues, batch):
+    """Each SQS connection sends `batch` messages, then receives and deletes as many, one request at a time."""
+    body = os.urandom(size_bytes // 2).hex()
+    entries = [{"Id": str(n), "MessageBody": body} for n in range(batch)]
+    workers = [
+        (await client.queue_url(f"{name}-{n % queues}"), await client.connect()) for n in range(connections)
+    ]
+
+    async def cycle(url, call):
+        if batch == 1:
+            await call("SendMessage", QueueUrl=url, MessageBody=body)
+        else:
+            await call("SendMessageBatch", QueueUrl=url, Entries=entries)
+        left = batch
+        while left:
+            received = await call("ReceiveMessage", QueueUrl=url, MaxNumberOfMessages=left, WaitTimeSeconds=1)
+            handles = [message["ReceiptHandle"] for message in received.get("Messages", ())]
+            left -= len(handles)
+            if len(handles) == 1:
+                await call("DeleteMessage", QueueUrl=url, ReceiptHandle=handles[0])
+            elif handles:
+                deletes = [{"Id": str(n), "ReceiptHandle": handle} for n, handle in enumerate(handles)]
+                await call("DeleteMessageBatch", QueueUrl=url, Entries=deletes)
+
+    async def cycle_until(url, connection, until_s, latencies):
+        while (started_s := perf_counter()) < until_s:
+            await cycle(url, connection.call)
+            latencies += [perf_counter() - started_s] * batch
+
+    async def run(until_s):
+        latencies = []
+        await asyncio.gather(*(cycle_until(*worker, until_s, latencies) for worker in workers))
+        return len(latencies), latencies
+
+    return run
+
+
+async def long_poll(client, name, *, connections):
+    """Poll an empty SQS queue. The first waits differ, so that every round includes its share of renewals."""
+    url = await client.queue_url(name)
+
+    async def poll(connection, wait_s):
+        while not (await connection.call("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=wait_s)).get("Messages"):
+            wait_s = LONG_POLL_S
+
+    opened = [await client.connect() for _ in range(connections)]
+    polls = [client.in_background(poll(each, 1 + n % LONG_POLL_S)) for n, each in enumerate(opened)]
+
+    async def run(until_s):
+        await asyncio.sleep(until_s - perf_counter())
+        assert not [task.result() for task in polls if task.done()], "a poll received a message"
         return 0, []
 
     return run
