@@ -2,6 +2,188 @@
 
 from __future__ import annotations
 
-from gateways.sqs.request import Handlers
+import re
+from dataclasses import replace
 
-HANDLERS: Handlers = {}
+from msgspec import field
+
+from cluster.model.topic_settings import QueueSettings
+from gateways.sqs import queue_policy, queue_tags
+from gateways.sqs.addresses import queue_name
+from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.queue import (
+    FIFO_SUFFIX,
+    SqsQueue,
+    find_queue,
+    list_queues,
+    lookup,
+    no_such_queue,
+    update_queue,
+)
+from gateways.sqs.queue_attributes import (
+    RETENTION_S_DEFAULT,
+    SETTABLE,
+    describe,
+    normalize,
+    to_settings,
+    unknown_attribute,
+)
+from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
+from plait.wire.errors import AlreadyExists
+
+NAME_CHARACTERS_MAX = 80
+PAGE_QUEUES_MAX = 1_000
+
+_NAME = re.compile(r"[A-Za-z0-9_-]+")
+_MODIFIED = "LastModifiedTimestamp"
+_COUNTS = (
+    "ApproximateNumberOfMessages",
+    "ApproximateNumberOfMessagesNotVisible",
+    "ApproximateNumberOfMessagesDelayed",
+)
+_READABLE = SETTABLE | {"All", "CreatedTimestamp", "QueueArn", _MODIFIED, *_COUNTS}
+
+
+class GetQueueUrl(Params):
+    queue_name: str
+
+
+class CreateQueue(Params):
+    queue_name: str
+    attributes: dict[str, str] = field(default_factory=dict)
+    tags: dict[str, str] = field(default_factory=dict, name="tags")
+
+
+class ListQueues(Params):
+    queue_name_prefix: str = ""
+    next_token: str = ""
+    max_results: int | None = None
+
+
+class GetQueueAttributes(QueueParams):
+    attribute_names: list[str] = field(default_factory=list)
+
+
+class SetQueueAttributes(QueueParams):
+    attributes: dict[str, str]
+
+
+async def _create(request: Request, params: CreateQueue) -> Result:
+    name, broker = params.queue_name, request.broker
+    fifo = params.attributes.get("FifoQueue", "").lower() == "true"
+    _check_name(name, fifo)
+    values = normalize(params.attributes, fifo)
+    await broker.topology.refresh().wait()
+    existing = lookup(broker, name)
+    if existing is None:
+        new = SqsQueue(name, 0, 1, QueueSettings(), 0)
+        new.settings = replace(new.settings, **queue_tags.with_tags(new, params.tags))
+        settings = to_settings(new, {"MessageRetentionPeriod": str(RETENTION_S_DEFAULT)} | values)
+        try:
+            await broker.admin.create("queue", name, settings).wait()
+        except AlreadyExists:  # a concurrent request created it, or a topic has the name
+            await broker.topology.refresh().wait()
+            if (existing := lookup(broker, name)) is None:
+                raise
+    if existing is not None:
+        _check_same(existing, values, params.tags)
+    return {"QueueUrl": request.queue_url(name)}
+
+
+def _check_name(name: str, fifo: bool) -> None:
+    stem = name.removesuffix(FIFO_SUFFIX) if fifo else name
+    if _NAME.fullmatch(stem) and len(name) <= NAME_CHARACTERS_MAX and fifo == name.endswith(FIFO_SUFFIX):
+        return
+    message = (
+        f"Can only include alphanumeric characters, hyphens, or underscores. 1 to {NAME_CHARACTERS_MAX} in length"
+    )
+    if fifo or name.endswith(FIFO_SUFFIX):
+        message += (
+            f". A FIFO queue needs both a name that ends with {FIFO_SUFFIX} and the attribute FifoQueue=true."
+        )
+    raise AwsError("InvalidParameterValue", message)
+
+
+def _check_same(queue: SqsQueue, values: dict[str, str], tags: dict[str, str]) -> None:
+    current = describe(queue)
+    different = [f"attribute {name}" for name, text in values.items() if current.get(name, "") != text]
+    if not tags.items() <= queue_tags.tags_of(queue).items():
+        different.append("tags")
+    if different:
+        message = f"A queue already exists with the same name and a different value for {', '.join(different)}"
+        raise AwsError("QueueNameExists", message)
+
+
+async def _get_url(request: Request, params: GetQueueUrl) -> Result:
+    queue = await find_queue(request.broker, params.queue_name, current=True)
+    return {"QueueUrl": request.queue_url(queue.name)}
+
+
+async def _list(request: Request, params: ListQueues) -> Result:
+    limit = PAGE_QUEUES_MAX if params.max_results is None else params.max_results
+    if not 1 <= limit <= PAGE_QUEUES_MAX:
+        raise AwsError("InvalidParameterValue", f"MaxResults must be from 1 to {PAGE_QUEUES_MAX}, not {limit}.")
+    try:
+        after = bytes.fromhex(params.next_token).decode()
+    except ValueError:
+        raise AwsError("InvalidParameterValue", "NextToken is not one that ListQueues returned.") from None
+    await request.broker.topology.refresh().wait()
+    names = [queue.name for queue in list_queues(request.broker)]
+    names = [name for name in names if name > after and name.startswith(params.queue_name_prefix)]
+    result: Result = {"QueueUrls": [request.queue_url(name) for name in names[:limit]]} if names else {}
+    if params.max_results is not None and len(names) > limit:
+        result["NextToken"] = names[limit - 1].encode().hex()
+    return result
+
+
+async def _get_attributes(request: Request, params: GetQueueAttributes) -> Result:
+    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
+    wanted = set(params.attribute_names)
+    if unknown := wanted - _READABLE:
+        raise unknown_attribute(min(unknown))
+    created = str(queue.created_ms // 1_000)
+    values = describe(queue) | {
+        "QueueArn": request.arn(SQS, queue.name),
+        "CreatedTimestamp": created,
+        _MODIFIED: queue.attribute(_MODIFIED) or created,
+    }
+    if not wanted.isdisjoint(("All", *_COUNTS)):  # only the counts need the partition's leader
+        status = await request.broker.declared.status(queue.name, "").wait()
+        if status is None:
+            raise no_such_queue()
+        counts = status.ready - status.delayed, status.leased, status.delayed
+        values |= zip(_COUNTS, map(str, counts), strict=True)
+    values = {name: text for name, text in values.items() if name in wanted or "All" in wanted}
+    return {"Attributes": values} if values else {}
+
+
+async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
+    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
+    values = normalize(params.attributes, queue.fifo) | {_MODIFIED: str(request.env.clock.wall_ms() // 1_000)}
+    await update_queue(request.broker, queue.name, lambda current: to_settings(current, values))
+    return {}
+
+
+async def _purge(request: Request, params: QueueParams) -> Result:
+    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
+    await request.broker.queues.purge(queue.name, True, None, queue.id).wait()
+    return {}
+
+
+async def _delete(request: Request, params: QueueParams) -> Result:
+    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
+    await request.broker.admin.delete(queue.name, queue.id).wait()
+    return {}
+
+
+HANDLERS: Handlers = {
+    "CreateQueue": _create,
+    "DeleteQueue": _delete,
+    "GetQueueAttributes": _get_attributes,
+    "GetQueueUrl": _get_url,
+    "ListQueues": _list,
+    "PurgeQueue": _purge,
+    "SetQueueAttributes": _set_attributes,
+    **queue_tags.HANDLERS,
+    **queue_policy.HANDLERS,
+}

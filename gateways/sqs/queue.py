@@ -1,0 +1,117 @@
+"""A Plait queue as SQS sees it: lookup by name, and atomic updates.
+
+What has no Plait setting is text in the queue's `attributes`, under "sqs.NAME". Any client can write those, so a
+value that makes no sense reads as the default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.model.topic_settings import LEASE_MS_MIN, QueueSettings
+from gateways.sqs.errors import AwsError
+from node.broker import BrokerSession, TopicView
+from plait.wire.errors import InUse
+
+ATTRIBUTE_PREFIX = "sqs."
+FIFO_SUFFIX = ".fifo"
+MESSAGE_BYTES_MAX = 1_048_576
+WAIT_S_MAX = 20
+UPDATE_ATTEMPTS_MAX = 20
+"""How often an update is recomputed because another request changed the queue first."""
+
+
+@dataclass(slots=True)
+class SqsQueue:
+    name: str
+    id: int
+    partitions: int
+    settings: QueueSettings
+    created_ms: int
+
+    @property
+    def fifo(self) -> bool:
+        return self.name.endswith(FIFO_SUFFIX)
+
+    @property
+    def visibility_ms(self) -> int:
+        """The default visibility timeout. A lease cannot be empty, so the shortest one stands for 0."""
+        lease_ms = self.settings.lease_ms
+        return lease_ms if lease_ms > LEASE_MS_MIN else 0
+
+    @property
+    def wait_s(self) -> int:
+        return self._number("ReceiveMessageWaitTimeSeconds", 0, WAIT_S_MAX)
+
+    @property
+    def max_message_bytes(self) -> int:
+        return self._number("MaximumMessageSize", MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
+
+    @property
+    def content_based_deduplication(self) -> bool:
+        return self.attribute("ContentBasedDeduplication") == "true"
+
+    @property
+    def deduplicates_by_group(self) -> bool:
+        return self.attribute("DeduplicationScope") == "messageGroup"
+
+    def attribute(self, name: str) -> str | None:
+        attributes = self.settings.attributes
+        value = attributes.get(ATTRIBUTE_PREFIX + name) if attributes else None
+        return value if isinstance(value, str) else None
+
+    def with_attributes(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
+        """Return the settings that store `changes` and keep all other attributes. None removes one."""
+        merged = {**(self.settings.attributes or {}), **{ATTRIBUTE_PREFIX + k: v for k, v in changes.items()}}
+        return {"attributes": {key: value for key, value in merged.items() if value is not None}}
+
+    def _number(self, name: str, default: int, highest: int) -> int:
+        text = self.attribute(name)
+        return min(int(text), highest) if text and text.isdecimal() and len(text) < 10 else default
+
+
+def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
+    """Find a queue in this node's catalogue, which may be stale. Raises PermissionDenied."""
+    view = session.topology.topic(name)
+    return _queue(view) if view is not None and view.kind == "queue" else None
+
+
+async def find_queue(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:
+    """Find a queue, and update the catalogue first if it is unknown or `current` is set. Raises AwsError."""
+    queue = None if current else lookup(session, name)
+    if queue is None:
+        await session.topology.refresh().wait()
+        queue = lookup(session, name)
+    if queue is None:
+        raise no_such_queue()
+    return queue
+
+
+def no_such_queue() -> AwsError:
+    return AwsError("QueueDoesNotExist", "The specified queue does not exist.")
+
+
+def list_queues(session: BrokerSession) -> list[SqsQueue]:
+    """List the queues in this node's catalogue by name, except those that belong to one connection."""
+    queues = map(_queue, session.topology.topics("queue"))
+    return sorted((queue for queue in queues if not queue.settings.exclusive), key=lambda queue: queue.name)
+
+
+async def update_queue(session: BrokerSession, name: str, change: Callable[[SqsQueue], dict[str, Any]]) -> None:
+    """Apply the settings that `change` computes from the current queue, without losing a concurrent update."""
+    for _ in range(UPDATE_ATTEMPTS_MAX):
+        queue = await find_queue(session, name, current=True)
+        with suppress(InUse):
+            await session.admin.change(
+                name, change(queue), (queue.id, dict(queue.settings.attributes or {}))
+            ).wait()
+            return
+    raise AwsError("RequestThrottled", f"Too many requests are changing queue {name}; try again.")
+
+
+def _queue(view: TopicView) -> SqsQueue:
+    assert isinstance(view.settings, QueueSettings)
+    return SqsQueue(view.name, view.topic_id, len(view.groups), view.settings, view.created_ms)

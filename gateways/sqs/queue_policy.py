@@ -1,0 +1,112 @@
+"""AddPermission and RemovePermission, which edit a queue's Policy. Plait stores it but does not enforce it."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import msgspec
+
+from gateways.sqs.addresses import queue_name
+from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.queue import SqsQueue, update_queue
+from gateways.sqs.queue_attributes import normalize, parse_document, to_settings
+from gateways.sqs.request import Handlers, QueueParams, Request, Result
+
+ACTIONS_MAX = 7
+_LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}")
+_SHAREABLE = (
+    "*",
+    "ChangeMessageVisibility",
+    "DeleteMessage",
+    "GetQueueAttributes",
+    "GetQueueUrl",
+    "ListDeadLetterSourceQueues",
+    "PurgeQueue",
+    "ReceiveMessage",
+    "SendMessage",
+)
+
+
+class RemovePermission(QueueParams):
+    label: str
+
+
+class AddPermission(QueueParams):
+    label: str
+    accounts: list[str] = msgspec.field(default_factory=list, name="AWSAccountIds")
+    actions: list[str] = msgspec.field(default_factory=list)
+
+
+async def _add(request: Request, params: AddPermission) -> Result:
+    _check(params)
+    name = queue_name(params.queue_url)
+    arn = request.arn(SQS, name)
+    statement = {
+        "Sid": params.label,
+        "Effect": "Allow",
+        "Principal": {"AWS": _one_or_all([f"arn:aws:iam::{account}:root" for account in params.accounts])},
+        "Action": _one_or_all([f"SQS:{action}" for action in params.actions]),
+        "Resource": arn,
+    }
+
+    def change(queue: SqsQueue) -> dict[str, Any]:
+        policy, labelled, others = _split(queue, params.label)
+        if labelled not in ([], [statement]):  # a retry succeeds
+            raise _invalid("Label", params.label, "Already exists.")
+        policy = policy or {"Version": "2012-10-17", "Id": f"{arn}/SQSDefaultPolicy"}
+        return _with_statements(queue, policy, [*others, statement])
+
+    await update_queue(request.broker, name, change)
+    return {}
+
+
+async def _remove(request: Request, params: RemovePermission) -> Result:
+    def change(queue: SqsQueue) -> dict[str, Any]:
+        policy, labelled, others = _split(queue, params.label)
+        if not labelled:
+            raise _invalid("Label", params.label, "can't find label on existing policy.")
+        return _with_statements(queue, policy, others)
+
+    await update_queue(request.broker, queue_name(params.queue_url), change)
+    return {}
+
+
+def _check(params: AddPermission) -> None:
+    if not _LABEL.fullmatch(params.label):
+        raise _invalid("Label", params.label, "Use 1 to 80 alphanumeric characters, hyphens or underscores.")
+    if not params.actions:
+        raise AwsError("MissingParameter", "The request must contain the parameter Actions.")
+    if not params.accounts:
+        raise _invalid("PrincipalId", "[]", "Unable to verify.")
+    if len(params.actions) > ACTIONS_MAX:
+        raise AwsError("OverLimit", f"{len(params.actions)} Actions were found, maximum allowed is {ACTIONS_MAX}.")
+    for action in params.actions:
+        if action not in _SHAREABLE:
+            raise _invalid("ActionName", f"SQS:{action}", "Only the queue owner is allowed to invoke this action.")
+
+
+def _split(queue: SqsQueue, label: str) -> tuple[dict[str, Any], list[Any], list[Any]]:
+    """Return a queue's policy, its statements with the label, and its other statements."""
+    policy = parse_document("Policy", queue.attribute("Policy") or "{}")
+    found = policy.get("Statement", [])
+    statements = found if isinstance(found, list) else [found]
+    labelled = [each for each in statements if isinstance(each, dict) and each.get("Sid") == label]
+    return policy, labelled, [each for each in statements if each not in labelled]
+
+
+def _with_statements(queue: SqsQueue, policy: dict[str, Any], statements: list[Any]) -> dict[str, Any]:
+    text = msgspec.json.encode(policy | {"Statement": statements}).decode() if statements else ""
+    return to_settings(queue, normalize({"Policy": text}, queue.fifo))
+
+
+def _one_or_all(values: list[str]) -> str | list[str]:
+    return values[0] if len(values) == 1 else values
+
+
+def _invalid(parameter: str, value: str, reason: str) -> AwsError:
+    message = f"Value {value[:200]} for parameter {parameter} is invalid. Reason: {reason}"
+    return AwsError("InvalidParameterValue", message)
+
+
+HANDLERS: Handlers = {"AddPermission": _add, "RemovePermission": _remove}

@@ -1,0 +1,141 @@
+"""Queue administration through boto3."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from botocore.exceptions import ClientError
+
+MISSING = "AWS.SimpleQueueService.NonExistentQueue"
+
+
+def code(call, **arguments):
+    with pytest.raises(ClientError) as raised:
+        call(**arguments)
+    return raised.value.response["Error"]["Code"]
+
+
+def attributes(sqs, url, *names):
+    return sqs.get_queue_attributes(QueueUrl=url, AttributeNames=names or ["All"]).get("Attributes", {})
+
+
+@pytest.fixture
+def url(sqs, name):
+    return sqs.create_queue(QueueName=name)["QueueUrl"]
+
+
+def test_a_new_queue_has_the_defaults_of_sqs(sqs, name, url):
+    found = attributes(sqs, url)
+    assert found.pop("CreatedTimestamp") == found.pop("LastModifiedTimestamp")
+    assert found.pop("QueueArn").endswith(f":123456789012:{name}")
+    assert found == {
+        "ApproximateNumberOfMessages": "0",
+        "ApproximateNumberOfMessagesDelayed": "0",
+        "ApproximateNumberOfMessagesNotVisible": "0",
+        "DelaySeconds": "0",
+        "MaximumMessageSize": "1048576",
+        "MessageRetentionPeriod": "345600",
+        "ReceiveMessageWaitTimeSeconds": "0",
+        "SqsManagedSseEnabled": "false",
+        "VisibilityTimeout": "30",
+    }
+    assert sqs.get_queue_url(QueueName=name)["QueueUrl"] == url
+
+
+def test_attributes_read_back_as_set(sqs, name):
+    url = sqs.create_queue(QueueName=f"{name}.fifo", Attributes={"FifoQueue": "true"})["QueueUrl"]
+    given = {
+        "ContentBasedDeduplication": "true",
+        "DeduplicationScope": "messageGroup",
+        "DelaySeconds": "900",
+        "FifoThroughputLimit": "perMessageGroupId",
+        "KmsDataKeyReusePeriodSeconds": "600",
+        "KmsMasterKeyId": "alias/key",
+        "MaximumMessageSize": "1024",
+        "MessageRetentionPeriod": "60",
+        "Policy": '{"Id":"%s"}' % ("x" * 8_000),
+        "ReceiveMessageWaitTimeSeconds": "20",
+        "VisibilityTimeout": "0",
+    }
+    sqs.set_queue_attributes(QueueUrl=url, Attributes=given)
+    assert attributes(sqs, url, *given) == given
+    assert sqs.create_queue(QueueName=f"{name}.fifo", Attributes=given | {"FifoQueue": "true"})["QueueUrl"] == url
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""})
+    assert attributes(sqs, url, "Policy", "DelaySeconds") == {"DelaySeconds": "900"}
+
+
+def test_invalid_attributes_change_nothing(sqs, url):
+    for key, value, expected in [
+        ("VisibilityTimeout", "43201", "InvalidAttributeValue"),
+        ("MessageRetentionPeriod", "59", "InvalidAttributeValue"),
+        ("MaximumMessageSize", "²", "InvalidAttributeValue"),
+        ("Policy", '{"a":' + "[" * 20_000, "InvalidAttributeValue"),
+        ("FifoQueue", "true", "InvalidAttributeValue"),
+        ("ContentBasedDeduplication", "true", "InvalidAttributeName"),
+        ("QueueArn", "x", "InvalidAttributeName"),
+    ]:
+        assert (
+            code(sqs.set_queue_attributes, QueueUrl=url, Attributes={"DelaySeconds": "5", key: value}) == expected
+        )
+    assert attributes(sqs, url, "DelaySeconds") == {"DelaySeconds": "0"}
+    assert code(sqs.get_queue_attributes, QueueUrl=url, AttributeNames=["Colour"]) == "InvalidAttributeName"
+
+
+def test_invalid_names_are_refused(sqs):
+    for name, fifo in [("", False), ("a" * 81, False), ("a.b", False), ("a.fifo", False), ("a", True)]:
+        given = {"FifoQueue": str(fifo)}
+        assert code(sqs.create_queue, QueueName=name, Attributes=given) == "InvalidParameterValue"
+
+
+def test_creating_again_compares_only_the_given_attributes(sqs, name):
+    given = [
+        {"DelaySeconds": "1", "VisibilityTimeout": "30"},
+        {"DelaySeconds": "1", "MaximumMessageSize": "1048576"},
+    ]
+    with ThreadPoolExecutor(4) as pool:
+        urls = set(pool.map(lambda each: sqs.create_queue(QueueName=name, Attributes=each)["QueueUrl"], given * 2))
+    assert urls == {sqs.create_queue(QueueName=name)["QueueUrl"]}
+    assert code(sqs.create_queue, QueueName=name, Attributes={"DelaySeconds": "2"}) == "QueueAlreadyExists"
+
+
+def test_a_deleted_queue_is_missing_and_its_name_is_free(sqs, name, url):
+    sqs.tag_queue(QueueUrl=url, Tags={"old": "1"})
+    sqs.delete_queue(QueueUrl=url)
+    assert code(sqs.get_queue_url, QueueName=name) == MISSING
+    for call in (sqs.delete_queue, sqs.purge_queue, sqs.list_queue_tags, sqs.get_queue_attributes):
+        assert code(call, QueueUrl=url) == MISSING
+    sqs.create_queue(QueueName=name)
+    assert "Tags" not in sqs.list_queue_tags(QueueUrl=url)
+
+
+def test_listing_pages_by_name(sqs, name):
+    assert "QueueUrls" not in sqs.list_queues(QueueNamePrefix=name)
+    urls = sorted(sqs.create_queue(QueueName=name + suffix)["QueueUrl"] for suffix in "cab")
+    pages = sqs.get_paginator("list_queues").paginate(QueueNamePrefix=name, PaginationConfig={"PageSize": 2})
+    assert [page["QueueUrls"] for page in pages] == [urls[:2], urls[2:]]
+    assert code(sqs.list_queues, NextToken="?") == code(sqs.list_queues, MaxResults=0) == "InvalidParameterValue"
+
+
+def test_concurrent_tagging_loses_no_tag(sqs, name):
+    url = sqs.create_queue(QueueName=name, tags={"empty": "", "old": "1"})["QueueUrl"]
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda key: sqs.tag_queue(QueueUrl=url, Tags={key: "v"}), "abcdefgh"))
+    sqs.untag_queue(QueueUrl=url, TagKeys=["old", "unknown"])
+    assert sqs.list_queue_tags(QueueUrl=url)["Tags"] == dict.fromkeys("abcdefgh", "v") | {"empty": ""}
+
+
+def test_fifty_tags_of_the_longest_kind_fit(sqs, url):
+    sqs.tag_queue(QueueUrl=url, Tags={f"{number:0128}": "v" * 256 for number in range(50)})
+    assert code(sqs.tag_queue, QueueUrl=url, Tags={"more": ""}) == "InvalidParameterValue"
+    assert len(sqs.list_queue_tags(QueueUrl=url)["Tags"]) == 50
+
+
+def test_permissions_edit_the_policy(sqs, url):
+    grant = {"QueueUrl": url, "Label": "senders", "AWSAccountIds": ["111111111111"]}
+    sqs.add_permission(**grant, Actions=["SendMessage"])
+    (statement,) = json.loads(attributes(sqs, url)["Policy"])["Statement"]
+    assert (statement["Sid"], statement["Action"]) == ("senders", "SQS:SendMessage")
+    assert code(sqs.add_permission, **grant, Actions=["*"]) == "InvalidParameterValue"
+    sqs.remove_permission(QueueUrl=url, Label="senders")
+    assert "Policy" not in attributes(sqs, url)
+    assert code(sqs.remove_permission, QueueUrl=url, Label="senders") == "InvalidParameterValue"
