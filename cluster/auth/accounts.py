@@ -41,6 +41,9 @@ class Accounts:
     def enabled(self) -> bool:
         return bool(self.decoy_key)
 
+    def exists(self, name: str) -> bool:
+        return self._users.get(name) is not None
+
     def password_hash(self, name: str) -> str:
         """Return "" if the user does not exist or has no password."""
         user = self._users.get(name)

@@ -1,22 +1,67 @@
-"""Authentication of each request."""
+"""Authentication of each request: any key while it is off, and otherwise a signature by a user's access key."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable
 
-from cluster.auth.principal import ANONYMOUS
+from cluster.auth.access_keys import AccessKey
+from cluster.auth.principal import ANONYMOUS, Principal
 from gateways.sqs.errors import AwsError
 from gateways.sqs.request import Context, Request
+from gateways.sqs.sigv4 import Signature, parse_signature
+from node.broker import BrokerSession
 
 
 class Authenticator:
     def __init__(self, context: Context) -> None:
         self._node = context.node
+        self._auth = context.node.auth
+        self._clock = context.env.clock
         self._anonymous = context.node.session(ANONYMOUS, "")
+        self._sessions: dict[str, tuple[Principal, BrokerSession]] = {}  # by user
 
     def authenticate(self, request: Request) -> Awaitable[None] | None:
         """Set the request's `principal` and `broker`, or return a coroutine that does. Raises AwsError."""
-        if self._node.auth.required:
-            raise AwsError("InvalidClientTokenId", "The security token included in the request is invalid.")
-        request.principal, request.broker = ANONYMOUS, self._anonymous
+        if not self._auth.required:
+            request.principal, request.broker = ANONYMOUS, self._anonymous
+            return None
+        http = request.http
+        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in http.headers.items()}
+        try:
+            signature = parse_signature(http.method.decode(), http.target.decode("latin-1"), headers)
+        except AwsError as error:
+            reason = "anonymous" if error.shape == "MissingAuthenticationToken" else "credentials"
+            self._auth.record_failure(http.peer_host, "", reason)
+            raise
+        accounts = self._auth.accounts
+        key = accounts.keys.get(signature.key_id) if accounts.enabled else None
+        if key is None:
+            return self._admit_after_lookup(request, signature)
+        self._admit(request, signature, key)
         return None
+
+    async def _admit_after_lookup(self, request: Request, signature: Signature) -> None:
+        key = await self._auth.find_access_key(signature.key_id)
+        if key is None:  # the id is not logged: it is the secret if the client swapped the two
+            self._auth.record_failure(request.http.peer_host, "", "credentials")
+            raise AwsError(
+                "InvalidClientTokenId",
+                "The security token included in the request is invalid. Use an access key from "
+                "`plait user key create`.",
+            )
+        self._admit(request, signature, key)
+
+    def _admit(self, request: Request, signature: Signature, key: AccessKey) -> None:
+        try:
+            signature.verify(key.secret, request.http.body, self._clock.wall_ms())
+        except AwsError:
+            self._auth.record_failure(request.http.peer_host, key.user, "credentials")
+            raise
+        request.principal, request.broker = self._sessions.get(key.user) or self._open_session(key.user)
+
+    def _open_session(self, user: str) -> tuple[Principal, BrokerSession]:
+        for deleted in [name for name in self._sessions if not self._auth.accounts.exists(name)]:
+            self._sessions.pop(deleted)[1].close()
+        principal = Principal(user)
+        opened = self._sessions[user] = principal, self._node.session(principal, "")
+        return opened

@@ -84,6 +84,7 @@ class Authenticator:
     async def find_access_key(self, key_id: str) -> AccessKey | None:
         """Look for a key that may be newer than this node's copy. Raises Unavailable if it cannot tell."""
         current = await self.catch_up()
+        self.check_enabled()
         key = self.accounts.keys.get(key_id)
         if key is None and not current:
             raise Unavailable(
@@ -124,6 +125,12 @@ class Authenticator:
                 return False
             return True
         return False
+
+    def check_enabled(self) -> None:
+        if not self.accounts.enabled:
+            raise Unavailable(
+                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
+            )
 
     async def verify(self, source: str, user: str, password: str) -> str:
         """Return the user's password hash if `password` matches it, and otherwise "". Raises LimitReached."""
@@ -253,10 +260,7 @@ class Login:
 
     async def _catch_up(self) -> None:
         self._current = await self._auth.catch_up()
-        if not self._auth.accounts.enabled:
-            raise Unavailable(
-                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
-            )
+        self._auth.check_enabled()
 
     def _admit(self) -> None:
         self._auth.record_success(self._source, self._user)
