@@ -16,7 +16,7 @@ RECORDS = 20
 @pytest.mark.parametrize("seed", range(10))
 def test_removes_exactly_the_delivered_records(seed: int) -> None:
     random, log = Random(seed), Log(is_queue=True)
-    for offset in range(RECORDS):
+    for _ in range(RECORDS):
         attributes = RecordAttributes(0, 0, priority=random.randrange(2), expires_at_ms=1 << 40)
         log.publish(1, attributes=(attributes,) if seed % 2 else ())
     leases: dict[int, int] = {}

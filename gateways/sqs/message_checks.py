@@ -1,0 +1,107 @@
+"""Validation of the parameters of messages, with AWS's limits and error texts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from gateways.sqs.errors import SQS, AwsError, invalid_parameter
+from gateways.sqs.message import ATTRIBUTE_NAME, DATA_TYPE, FORBIDDEN_CHARACTER, Attribute
+from gateways.sqs.request import Params
+
+ATTRIBUTES_MAX = 10
+DATA_TYPE_CHARACTERS_MAX = 256
+VISIBILITY_S_MAX = 43_200
+NUMBER_DIGITS_MAX = 38
+TRACE_HEADER = "AWSTraceHeader"
+TRACE_HEADER_BYTES_MAX = 4_096
+
+_NUMBER = re.compile(r"[+-]?(?=\.?\d)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d{1,9}))?", re.ASCII)
+
+
+class AttributeValue(Params):
+    data_type: str = ""
+    string_value: str | None = None
+    binary_value: bytes | None = None
+
+
+def invalid_value(parameter: str, value: object, reason: str) -> AwsError:
+    return invalid_parameter(SQS, f"Value {value!s:.200} for parameter {parameter} is invalid. Reason: {reason}.")
+
+
+def check_range(parameter: str, value: int | None, low: int, high: int) -> None:
+    if value is not None and not low <= value <= high:
+        raise invalid_value(parameter, value, f"{parameter} must be >= {low} and <= {high}")
+
+
+def checked_body(text: str) -> bytes:
+    if not text:
+        raise AwsError("MissingParameter", "The request must contain the parameter MessageBody.")
+    if found := FORBIDDEN_CHARACTER.search(text):
+        raise AwsError("InvalidMessageContents", _forbidden(found[0], "the message body"))
+    return text.encode()
+
+
+def checked_attributes(values: Mapping[str, AttributeValue], service: str = SQS) -> dict[str, Attribute]:
+    if len(values) > ATTRIBUTES_MAX:
+        message = f"Number of message attributes [{len(values)}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
+        raise invalid_parameter(service, message)
+    return {name: checked_attribute(name, value, service) for name, value in values.items()}
+
+
+def checked_system_attributes(values: Mapping[str, AttributeValue]) -> dict[str, Attribute]:
+    for name, value in values.items():
+        if name != TRACE_HEADER:
+            raise invalid_value("MessageSystemAttributes", name, f"The only valid name is {TRACE_HEADER}")
+        if value.data_type != "String" or len((value.string_value or "").encode()) > TRACE_HEADER_BYTES_MAX:
+            reason = f"It must be a String of at most {TRACE_HEADER_BYTES_MAX} bytes"
+            raise invalid_value(name, value.string_value, reason)
+    return checked_attributes(values)
+
+
+def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> Attribute:
+    if not ATTRIBUTE_NAME.fullmatch(name):
+        rule = "can contain A-Z, a-z, 0-9, underscore (_), hyphen (-), and period (.) characters"
+        if re.fullmatch(r"[\w.-]*", name, re.ASCII):
+            rule = (
+                "must have 1 to 256 characters, must not start with 'AWS.' or 'Amazon.', and can have periods "
+                "only singly and between other characters"
+            )
+        message = f"The message attribute name '{name:.300}' is invalid. Attribute name {rule}."
+        raise invalid_parameter(service, message)
+    data_type, text = value.data_type, value.string_value or ""
+    is_binary = data_type.startswith("Binary")
+    content, other = (value.binary_value, text) if is_binary else (text.encode(), value.binary_value)
+    if not DATA_TYPE.fullmatch(data_type) or len(data_type) > DATA_TYPE_CHARACTERS_MAX:
+        problem = (
+            "has an invalid message attribute type, the set of supported type prefixes is Binary, Number, and "
+            "String."
+        )
+    elif not content or other:
+        problem = f"must contain a non-empty {'BinaryValue' if is_binary else 'StringValue'}, and no other value."
+    elif found := FORBIDDEN_CHARACTER.search(data_type + text):
+        problem = f"is invalid. {_forbidden(found[0], 'its type or value')}"
+    elif data_type.startswith("Number") and not _is_number(text):
+        problem = f"must be a number of at most 38 digits, from 10^-128 to 10^126 in magnitude, not '{text:.100}'."
+    else:
+        return Attribute(data_type, content)
+    raise invalid_parameter(service, f"The message attribute '{name}' {problem}")
+
+
+def _is_number(text: str) -> bool:
+    match = _NUMBER.fullmatch(text)
+    if match is None:
+        return False
+    whole, fraction, exponent = match.groups("")
+    digits = (whole + fraction).lstrip("0")
+    magnitude = len(digits) - len(fraction) - 1 + int(exponent or 0)
+    digits = digits.rstrip("0")
+    in_range = -128 <= magnitude < 126 or (magnitude, digits) == (126, "1")
+    return not digits or (len(digits) <= NUMBER_DIGITS_MAX and in_range)
+
+
+def _forbidden(character: str, where: str) -> str:
+    return (
+        f"Invalid binary character '#x{ord(character):X}' was found in {where}, the set of allowed characters is "
+        "#x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"
+    )

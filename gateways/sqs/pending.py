@@ -1,0 +1,57 @@
+"""Handlers that wait on promises instead of running in a task, which costs more than the rest of a send."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from gateways.sqs.addresses import queue_name
+from gateways.sqs.queue import SqsQueue, find_queue, lookup
+from gateways.sqs.request import Request, Result
+from replication.runtime.actor import Promise
+
+Pending = Promise[Result] | Awaitable[Result]
+
+
+def on_queue(request: Request, url: str, action: Callable[[SqsQueue], Pending]) -> Pending:
+    """Call `action` with the queue at `url`: at once, unless this node must first learn of the queue."""
+    name = queue_name(url)
+    queue = lookup(request.broker, name)
+    if queue is not None:
+        return action(queue)
+
+    async def after_refresh() -> Result:
+        pending = action(await find_queue(request.broker, name))
+        return await (pending.wait() if isinstance(pending, Promise) else pending)
+
+    return after_refresh()
+
+
+def when_done(sources: Sequence[Promise[Any]], finish: Callable[[], Result | Promise[Result]]) -> Promise[Result]:
+    """Return a promise of `finish()`, called once all `sources` are done. Abandoning it abandons them."""
+    promise: Promise[Result] = Promise()
+    left = len(sources) + 1
+
+    def on_done(_: object) -> None:
+        nonlocal left
+        left -= 1
+        if not left:
+            try:
+                result = finish()
+            except Exception as error:  # the dispatcher translates it, and logs a bug
+                promise.reject(error)
+                return
+            if isinstance(result, Promise):
+                result.then(promise.complete_from)
+            else:
+                promise.resolve(result)
+
+    def abandon() -> None:
+        for source in sources:
+            source.abandon()
+
+    promise.when_abandoned(abandon)
+    for source in sources:
+        source.then(on_done)
+    on_done(None)
+    return promise

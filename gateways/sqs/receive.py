@@ -1,0 +1,166 @@
+"""ReceiveMessage. A received message is a record leased to the request, for the visibility timeout."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from hashlib import blake2s
+
+from msgspec import field
+
+from gateways.sqs import fifo
+from gateways.sqs.addresses import ACCOUNT
+from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.message import Attribute, Message, attributes_md5, body_md5, format_id, message_of
+from gateways.sqs.message_checks import TRACE_HEADER, VISIBILITY_S_MAX, check_range
+from gateways.sqs.pending import Pending, on_queue, when_done
+from gateways.sqs.queue import SqsQueue
+from gateways.sqs.receipts import Receipt, encode_receipt
+from gateways.sqs.request import Handlers, QueueParams, Request, Result
+from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settled
+from plait.wire.batch import Record, iterate_run
+from plait.wire.dead_letters import read_deaths
+from plait.wire.errors import LimitReached, Overloaded, StorageFull
+from replication.runtime.actor import Promise
+
+MESSAGES_MAX = 10
+WAIT_S_MAX = 20
+BRIEF_LEASE_MS = 1_000
+"""The lease of a message received with a visibility timeout of 0, which is requeued before the response."""
+
+
+class ReceiveMessage(QueueParams):
+    max_number_of_messages: int = 1
+    visibility_timeout: int | None = None
+    wait_time_seconds: int | None = None
+    attribute_names: list[str] = field(default_factory=list)
+    message_system_attribute_names: list[str] = field(default_factory=list)
+    message_attribute_names: list[str] = field(default_factory=list)
+    receive_request_attempt_id: str | None = None
+
+
+def receive_message(request: Request, params: ReceiveMessage) -> Pending:
+    return on_queue(request, params.queue_url, partial(_receive, request, params))
+
+
+def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pending:
+    check_range("MaxNumberOfMessages", params.max_number_of_messages, 1, MESSAGES_MAX)
+    check_range("VisibilityTimeout", params.visibility_timeout, 0, VISIBILITY_S_MAX)
+    check_range("WaitTimeSeconds", params.wait_time_seconds, 0, WAIT_S_MAX)
+    attempt_id = params.receive_request_attempt_id if queue.fifo else None
+    request_id = fifo.attempt_request_id(attempt_id) if attempt_id else f"{request.env.random.getrandbits(96):x}"
+    visibility_ms = queue.visibility_ms if params.visibility_timeout is None else params.visibility_timeout * 1_000
+    wait_s = queue.wait_s if params.wait_time_seconds is None else params.wait_time_seconds
+    options = ReceiveOptions(
+        request_id=COUNTED_REQUEST + request_id,
+        attempt=request.env.clock.wall_ms() if attempt_id else 0,
+        max_records=params.max_number_of_messages,
+        lease_ms=visibility_ms or BRIEF_LEASE_MS,
+        wait_ms=wait_s * 1_000,
+        client=f"sqs/{request.http.peer_host}",
+        whole_groups=queue.fifo,
+    )
+    leased = request.broker.receiver.receive(queue.name, "", options)
+
+    def respond() -> Result | Promise[Result]:
+        if isinstance(leased.error, Overloaded | LimitReached | StorageFull):
+            raise AwsError("ServiceUnavailable", leased.error.message)  # a throttling error stops kombu's poller
+        received = leased.result()
+        if not received.runs:
+            return {}
+        result = {"Messages": list(_messages(request, params, queue, received))}
+        if visibility_ms and not attempt_id:
+            return result
+        action = "extend" if visibility_ms else "return"  # a repeated attempt restarts the timeout
+        return when_done(_settle_all(request, queue, received, action, visibility_ms), lambda: result)
+
+    return when_done([leased], respond)
+
+
+def _settle_all(
+    request: Request, queue: SqsQueue, received: ReceivedRecords, action: str, span_ms: int
+) -> list[Promise[Settled]]:
+    source = request.broker.cluster_id, received.topic_id
+    settled = []
+    for partition, runs in received.runs.items():
+        items = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
+        settled.append(request.broker.receiver.settle(queue.name, "", source, partition, action, span_ms, items))
+    return settled
+
+
+def _messages(
+    request: Request, params: ReceiveMessage, queue: SqsQueue, received: ReceivedRecords
+) -> Iterator[Result]:
+    cluster_id = request.broker.cluster_id
+    system_names = {*params.attribute_names, *params.message_system_attribute_names}
+    for partition, runs in received.runs.items():
+        for leased, times in zip(runs, received.times[partition], strict=True):
+            for record in iterate_run(leased.run):
+                receipt = Receipt(received.topic_id, partition, record.offset, leased.lease_id, times.leased_ms)
+                message = message_of(record, "")
+                message.message_id = message.message_id or _derived_id(cluster_id, receipt)
+                result: Result = {
+                    "MessageId": message.message_id,
+                    "ReceiptHandle": encode_receipt(receipt, cluster_id),
+                    "MD5OfBody": body_md5(message.body),
+                    "Body": message.body.decode(),
+                }
+                if system_names:
+                    system = _system_attributes(
+                        request, queue, record, message, leased.deliveries, times.first_delivery_ms
+                    )
+                    if "All" not in system_names:
+                        system = {name: value for name, value in system.items() if name in system_names}
+                    if system:
+                        result["Attributes"] = system
+                if message.attributes and (chosen := _chosen(message.attributes, params.message_attribute_names)):
+                    result["MD5OfMessageAttributes"] = attributes_md5(chosen)
+                    result["MessageAttributes"] = {name: _attribute_value(each) for name, each in chosen.items()}
+                yield result
+
+
+def _derived_id(cluster_id: str, receipt: Receipt) -> str:
+    """Return the id of a message from another protocol, which is the same for each of its deliveries."""
+    position = f"{cluster_id} {receipt.topic_id} {receipt.partition} {receipt.offset}"
+    return format_id(int.from_bytes(blake2s(position.encode(), digest_size=16).digest()))
+
+
+def _system_attributes(
+    request: Request, queue: SqsQueue, record: Record, message: Message, deliveries: int, first_delivery_ms: int
+) -> dict[str, str]:
+    attributes = {
+        "SenderId": message.sender or ACCOUNT,
+        "SentTimestamp": str(record.timestamp_ms),
+        "ApproximateReceiveCount": str(deliveries),
+        "ApproximateFirstReceiveTimestamp": str(first_delivery_ms),
+        "MessageGroupId": message.group_id,
+        "MessageDeduplicationId": message.dedup_id,
+        TRACE_HEADER: message.trace_header,
+    }
+    if queue.fifo:
+        attributes["SequenceNumber"] = fifo.sequence_number(record.offset)
+    if deaths := read_deaths(record.headers, request.broker.names.name):
+        attributes["DeadLetterQueueSourceArn"] = request.arn(SQS, deaths[0].queue)
+        attributes["ApproximateReceiveCount"] = str(deliveries + sum(death.deliveries for death in deaths))
+        if queue.fifo:
+            attributes["MessageDeduplicationId"] = message.message_id
+            attributes["SentTimestamp"] = str(deaths[0].time_ms)
+    return {name: value for name, value in attributes.items() if value}
+
+
+def _chosen(attributes: Mapping[str, Attribute], names: Sequence[str]) -> Mapping[str, Attribute]:
+    """Select attributes by name, by `prefix.*`, or all by `All`, `.*` or `*`."""
+    wanted = set(names)
+    if not wanted.isdisjoint(("All", "*")):
+        return attributes
+    prefixes = tuple(name[:-2] for name in wanted if name.endswith(".*"))
+    return {name: each for name, each in attributes.items() if name in wanted or name.startswith(prefixes)}
+
+
+def _attribute_value(attribute: Attribute) -> Result:
+    if attribute.is_binary:
+        return {"DataType": attribute.data_type, "BinaryValue": attribute.value}
+    return {"DataType": attribute.data_type, "StringValue": attribute.value.decode()}
+
+
+HANDLERS: Handlers = {"ReceiveMessage": receive_message}

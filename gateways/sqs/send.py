@@ -1,0 +1,172 @@
+"""SendMessage and SendMessageBatch."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from msgspec import field
+
+from gateways.sqs import fifo
+from gateways.sqs.batches import batch_result, check_entry_ids, single_result
+from gateways.sqs.errors import SQS, AwsError, invalid_parameter
+from gateways.sqs.message import Message, attributes_md5, body_md5, headers_of, size_of
+from gateways.sqs.message_checks import (
+    TRACE_HEADER,
+    AttributeValue,
+    check_range,
+    checked_attributes,
+    checked_body,
+    checked_system_attributes,
+)
+from gateways.sqs.pending import Pending, on_queue, when_done
+from gateways.sqs.queue import SqsQueue
+from gateways.sqs.request import Handlers, Params, Request, Result
+from plait.wire.delivery import DELAY
+from replication.runtime.actor import Promise, rejected
+
+BATCH_BYTES_MAX = 1 << 20
+DELAY_S_MAX = 900
+
+
+class Content(Params, kw_only=True):
+    message_body: str
+    delay_seconds: int | None = None
+    message_attributes: dict[str, AttributeValue] = field(default_factory=dict)
+    message_system_attributes: dict[str, AttributeValue] = field(default_factory=dict)
+    message_group_id: str | None = None
+    message_deduplication_id: str | None = None
+
+
+class SendMessage(Content, kw_only=True):
+    queue_url: str
+
+
+class SendEntry(Content, kw_only=True):
+    id: str
+
+
+class SendMessageBatch(Params):
+    queue_url: str
+    entries: list[SendEntry] = field(default_factory=list)
+
+
+class Outgoing(NamedTuple):
+    """A valid message, and the response to give once it is stored."""
+
+    body: bytes
+    headers: list[tuple[str, bytes | None]]
+    result: Result
+
+
+def send_message(request: Request, params: SendMessage) -> Pending:
+    def send(queue: SqsQueue) -> Pending:
+        return _store(request, queue, [_prepare(request, queue, params)], single_result)
+
+    return on_queue(request, params.queue_url, send)
+
+
+def send_message_batch(request: Request, params: SendMessageBatch) -> Pending:
+    def send(queue: SqsQueue) -> Pending:
+        ids = [entry.id for entry in params.entries]
+        check_entry_ids(request, ids)
+        size_bytes = sum(map(_requested_bytes, params.entries))
+        if size_bytes > BATCH_BYTES_MAX:
+            raise AwsError(
+                "BatchRequestTooLong",
+                f"Batch requests cannot be longer than {BATCH_BYTES_MAX} bytes. You have sent {size_bytes} bytes.",
+            )
+        messages: list[Outgoing | AwsError] = []
+        for entry in params.entries:
+            if queue.fifo:  # as in AWS, an entry with wrong ids fails the whole request
+                _ordering_headers(queue, entry, b"")
+            try:
+                messages.append(_prepare(request, queue, entry))
+            except AwsError as error:
+                messages.append(error)
+        return _store(request, queue, messages, partial(batch_result, request, ids))
+
+    return on_queue(request, params.queue_url, send)
+
+
+def _requested_bytes(content: Content) -> int:
+    """Return the size of a message that may be invalid."""
+    size_bytes = len(content.message_body.encode())
+    for name, value in content.message_attributes.items():
+        size_bytes += len((name + value.data_type + (value.string_value or "")).encode())
+        size_bytes += len(value.binary_value or b"")
+    return size_bytes
+
+
+def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
+    """Validate and translate a message. Raises AwsError."""
+    body = checked_body(content.message_body)
+    check_range("DelaySeconds", content.delay_seconds, 0, DELAY_S_MAX)
+    message = Message(request.context.new_id(), body, {}, request.principal.user)
+    message.group_id, message.dedup_id = content.message_group_id or "", content.message_deduplication_id or ""
+    result: Result = {"MessageId": message.message_id, "MD5OfMessageBody": body_md5(body)}
+    if content.message_attributes:
+        message.attributes = checked_attributes(content.message_attributes)
+        result["MD5OfMessageAttributes"] = attributes_md5(message.attributes)
+    if content.message_system_attributes:
+        system = checked_system_attributes(content.message_system_attributes)
+        message.trace_header = system[TRACE_HEADER].value.decode()
+        result["MD5OfMessageSystemAttributes"] = attributes_md5(system)
+    if size_of(body, message.attributes) > queue.max_message_bytes:
+        reason = f"Message must be shorter than {queue.max_message_bytes} bytes."
+        raise invalid_parameter(SQS, f"One or more parameters are invalid. Reason: {reason}")
+    headers = headers_of(message)
+    if queue.fifo or message.group_id or message.dedup_id:
+        headers += _ordering_headers(queue, content, body)
+    if content.delay_seconds is not None and not queue.fifo:
+        headers.append((DELAY, b"%d" % (content.delay_seconds * 1_000)))
+    return Outgoing(body, headers, result)
+
+
+def _ordering_headers(queue: SqsQueue, content: Content, body: bytes) -> list[tuple[str, bytes]]:
+    attributes = {
+        "FifoQueue": str(queue.fifo).lower(),
+        "ContentBasedDeduplication": str(queue.content_based_deduplication).lower(),
+        "DeduplicationScope": "messageGroup" if queue.deduplicates_by_group else "queue",
+    }
+    ids = content.message_group_id, content.message_deduplication_id
+    return fifo.ordering_headers(attributes, body, *ids, content.delay_seconds)
+
+
+def _store(
+    request: Request,
+    queue: SqsQueue,
+    messages: Sequence[Outgoing | AwsError],
+    respond: Callable[[list[Result | Exception]], Result],
+) -> Pending:
+    """Publish the valid messages in order, then call `respond` with the outcome of each."""
+    publish, client = request.broker.exchanges.publish, f"sqs/{request.http.peer_host}"
+    copies: list[Promise[int]] = [
+        rejected(each) if isinstance(each, AwsError) else publish("", queue.name, each.body, each.headers, client)
+        for each in messages
+    ]
+    if not queue.fifo:
+        return when_done(copies, lambda: respond(list(map(_outcome, messages, copies))))
+
+    async def respond_with_originals() -> Result:
+        await when_done(copies, dict).wait()
+        stored = [
+            each for each, copy in zip(messages, copies, strict=True) if isinstance(each, Outgoing) and copy.value
+        ]
+        if stored:
+            originals = await fifo.originals(request.broker, queue.name, [each.headers for each in stored])
+            for each, (message_id, sequence_number) in zip(stored, originals, strict=True):
+                each.result.update(MessageId=message_id, SequenceNumber=sequence_number)
+        return respond(list(map(_outcome, messages, copies)))
+
+    return respond_with_originals()
+
+
+def _outcome(message: Outgoing | AwsError, copies: Promise[int]) -> Result | Exception:
+    if isinstance(message, Outgoing) and copies.value:
+        return message.result
+    return copies.error or AwsError("QueueDoesNotExist", "The specified queue does not exist.")
+
+
+HANDLERS: Handlers = {"SendMessage": send_message, "SendMessageBatch": send_message_batch}

@@ -1,0 +1,168 @@
+"""DeleteMessage, ChangeMessageVisibility and their batches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from msgspec import field
+
+from gateways.sqs.batches import batch_result, check_entry_ids, single_result
+from gateways.sqs.errors import AwsError
+from gateways.sqs.fifo import expired_handle
+from gateways.sqs.message_checks import VISIBILITY_S_MAX, check_range, invalid_value
+from gateways.sqs.pending import Pending, on_queue, when_done
+from gateways.sqs.queue import SqsQueue
+from gateways.sqs.receipts import decode_receipt
+from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
+from node.broker import Settled
+from plait.wire.errors import BadRequest
+from replication.runtime.actor import Promise
+
+
+class DeleteMessage(QueueParams):
+    receipt_handle: str
+
+
+class DeleteEntry(Params):
+    id: str
+    receipt_handle: str
+
+
+class DeleteMessageBatch(QueueParams):
+    entries: list[DeleteEntry] = field(default_factory=list)
+
+
+class ChangeMessageVisibility(QueueParams):
+    receipt_handle: str
+    visibility_timeout: int
+
+
+class VisibilityEntry(Params):
+    id: str
+    receipt_handle: str
+    visibility_timeout: int = 0
+
+
+class ChangeMessageVisibilityBatch(QueueParams):
+    entries: list[VisibilityEntry] = field(default_factory=list)
+
+
+Change = tuple[str, int | None]
+"""A receipt handle, and the new visibility timeout in seconds or None to delete the message."""
+
+
+class Call(NamedTuple):
+    """The changes that have these in common share one command."""
+
+    topic_id: int
+    partition: int
+    action: str
+    span_ms: int
+    repeat: int = 0
+    """Separates the changes to one message, because a command reports failures by offset."""
+
+
+def delete_message(request: Request, params: DeleteMessage) -> Pending:
+    changes = [(params.receipt_handle, None)]
+    return on_queue(request, params.queue_url, partial(_settle, request, changes, single_result))
+
+
+def change_message_visibility(request: Request, params: ChangeMessageVisibility) -> Pending:
+    changes = [(params.receipt_handle, params.visibility_timeout)]
+    return on_queue(request, params.queue_url, partial(_settle, request, changes, single_result))
+
+
+def delete_message_batch(request: Request, params: DeleteMessageBatch) -> Pending:
+    changes = [(entry.receipt_handle, None) for entry in params.entries]
+    return _settle_batch(request, params.queue_url, [entry.id for entry in params.entries], changes)
+
+
+def change_message_visibility_batch(request: Request, params: ChangeMessageVisibilityBatch) -> Pending:
+    changes = [(entry.receipt_handle, entry.visibility_timeout) for entry in params.entries]
+    return _settle_batch(request, params.queue_url, [entry.id for entry in params.entries], changes)
+
+
+def _settle_batch(request: Request, url: str, ids: list[str], changes: Sequence[Change]) -> Pending:
+    def settle(queue: SqsQueue) -> Pending:
+        check_entry_ids(request, ids)
+        return _settle(request, changes, partial(batch_result, request, ids), queue)
+
+    return on_queue(request, url, settle)
+
+
+def _settle(
+    request: Request,
+    changes: Sequence[Change],
+    respond: Callable[[list[Result | Exception]], Result],
+    queue: SqsQueue,
+) -> Pending:
+    """Apply the valid changes, then call `respond` with the outcome of each."""
+    plans: list[tuple[Call, int] | AwsError] = []
+    leases: dict[Call, dict[int, int]] = {}  # lease ids by offset
+    for change in changes:
+        try:
+            call, offset, lease_id = _plan(request, queue, *change)
+        except AwsError as error:
+            plans.append(error)
+            continue
+        while leases.setdefault(call, {}).setdefault(offset, lease_id) != lease_id:
+            call = call._replace(repeat=call.repeat + 1)
+        plans.append((call, offset))
+    settle, cluster_id = request.broker.receiver.settle, request.broker.cluster_id
+    results: dict[Call, Promise[Settled]] = {}
+    for call, by_offset in leases.items():
+        items = [(lease_id, offset, offset) for offset, lease_id in by_offset.items()]
+        source = cluster_id, call.topic_id
+        results[call] = settle(queue.name, "", source, call.partition, call.action, call.span_ms, items)
+
+    def outcome(change: Change, plan: tuple[Call, int] | AwsError) -> Result | Exception:
+        if isinstance(plan, AwsError):
+            return plan
+        call, offset = plan
+        error = results[call].error
+        if error is not None:  # BadRequest means that the handle is from another queue
+            return _invalid_handle(request, change[0]) if isinstance(error, BadRequest) else error
+        if not any(first <= offset <= last for first, last in results[call].result().lost):
+            return {}
+        if queue.fifo:
+            return expired_handle(change[0])
+        return AwsError("MessageNotInflight", "The message is not in flight: it was deleted, or became visible.")
+
+    return when_done(list(results.values()), lambda: respond(list(map(outcome, changes, plans))))
+
+
+def _plan(request: Request, queue: SqsQueue, handle: str, timeout_s: int | None) -> tuple[Call, int, int]:
+    """Return the call, offset and lease id for a change. Raises AwsError."""
+    receipt = decode_receipt(handle, request.broker.cluster_id)
+    if receipt is None:
+        raise _invalid_handle(request, handle)
+    check_range("VisibilityTimeout", timeout_s, 0, VISIBILITY_S_MAX)
+    if timeout_s is None:
+        action = "ack" if queue.fifo else "delete"
+    elif not timeout_s:
+        action = "return"
+    elif request.env.clock.wall_ms() - receipt.leased_ms < (VISIBILITY_S_MAX - timeout_s) * 1_000:
+        action = "extend"
+    else:
+        reason = f"Total VisibilityTimeout for the message is beyond the limit [{VISIBILITY_S_MAX} seconds]"
+        raise invalid_value("VisibilityTimeout", timeout_s, reason)
+    call = Call(receipt.topic_id, receipt.partition, action, (timeout_s or 0) * 1_000)
+    return call, receipt.offset, receipt.lease_id
+
+
+def _invalid_handle(request: Request, handle: str) -> AwsError:
+    if request.action.endswith("Batch"):
+        message = f'The input receipt handle "{handle:.200}" is not a valid receipt handle.'
+    else:
+        message = "The input receipt handle is invalid."
+    return AwsError("ReceiptHandleIsInvalid", message)
+
+
+HANDLERS: Handlers = {
+    "DeleteMessage": delete_message,
+    "DeleteMessageBatch": delete_message_batch,
+    "ChangeMessageVisibility": change_message_visibility,
+    "ChangeMessageVisibilityBatch": change_message_visibility_batch,
+}
