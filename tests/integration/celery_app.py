@@ -14,14 +14,20 @@ QUEUE_ARGUMENTS = {"classic": {"x-max-priority": 9}, "quorum": {"x-queue-type": 
 
 
 def create_app(urls: str, queue_type: str, done_file: str) -> Celery:
-    app = Celery("shop", broker=urls, backend="rpc://", set_as_current=False)
+    """`queue_type` is a key of QUEUE_ARGUMENTS, or "sqs"."""
+    app = Celery("shop", broker=urls, set_as_current=False)
+    if queue_type == "sqs":
+        app.conf.broker_transport_options = {"is_secure": False, "region": "us-east-1", "visibility_timeout": 15}
+    else:
+        arguments = QUEUE_ARGUMENTS[queue_type]
+        app.conf.task_queues = [Queue(QUEUE, Exchange(QUEUE, "topic"), QUEUE, queue_arguments=arguments)]
+        app.conf.broker_transport_options = {"confirm_publish": True}
+        app.conf.result_backend = "rpc://"
     app.conf.update(
-        task_queues=[Queue(QUEUE, Exchange(QUEUE, "topic"), QUEUE, queue_arguments=QUEUE_ARGUMENTS[queue_type])],
         task_default_queue=QUEUE,
         task_ignore_result=True,
         task_acks_late=True,
         task_publish_retry_policy={"max_retries": 100, "interval_max": 0.2},
-        broker_transport_options={"confirm_publish": True},
         worker_prefetch_multiplier=1,
     )
 

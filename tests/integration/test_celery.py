@@ -15,9 +15,12 @@ import pytest
 import plait.blocking
 from plait.bench.harness.broker_process import BrokerProcess
 from tests.chaos.boxes import free_ports
+from tests.conformance.sources import venv
 from tests.integration import celery_app
 
 TIMEOUT_S = 90
+SQS_WORKER = ("celery[sqs]==5.7.0",)
+"""A worker on SQS also needs pycurl."""
 
 
 class Shop:
@@ -30,9 +33,9 @@ class Shop:
         self.app = celery_app.create_app(*self._arguments)
 
     @contextmanager
-    def worker(self):
+    def worker(self, python=sys.executable):
         with self._log.open("w") as log:
-            command = [sys.executable, "-P", celery_app.__file__, *self._arguments]
+            command = [python, "-P", celery_app.__file__, *self._arguments]
             process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         try:
             self.wait_until(lambda: " ready." in self._log.read_text())
@@ -77,22 +80,25 @@ def test_priorities_retries_countdown_results_and_inspect(plait_broker, tmp_path
 
 
 @pytest.mark.verify
-@pytest.mark.parametrize("queue_type", celery_app.QUEUE_ARGUMENTS)
-def test_leader_kills_lose_no_task(tmp_path, queue_type):
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("queue_type", [*celery_app.QUEUE_ARGUMENTS, "sqs"])
+def test_leader_kills_lose_no_task(tmp_path, monkeypatch, queue_type):
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    protocol, login = ("sqs", "test:test@") if queue_type == "sqs" else ("amqp", "")
     ports = [f"127.0.0.1:{port}" for port in free_ports(6)]
-    peers, amqp = ports[:3], ports[3:]
+    peers, gateways = ports[:3], ports[3:]
     with ExitStack() as stack:
         nodes = []
         for n in range(3):
             (tmp_path / str(n)).mkdir()
-            flags = ["--peer", peers[n], "--initial", ",".join(peers), "--amqp", amqp[n]]
+            flags = ["--peer", peers[n], "--initial", ",".join(peers), f"--{protocol}", gateways[n]]
             nodes.append(BrokerProcess(tmp_path / str(n), flags))
             stack.callback(nodes[n].kill)
             nodes[n].launch()
         for node in nodes:
             node.wait_ready()
-        shop = Shop(tmp_path, ";".join(f"amqp://{address}//" for address in amqp), queue_type)
-        stack.enter_context(shop.worker())
+        shop = Shop(tmp_path, ";".join(f"{protocol}://{login}{address}//" for address in gateways), queue_type)
+        stack.enter_context(shop.worker(venv(SQS_WORKER) if protocol == "sqs" else sys.executable))
         sent = []
 
         def send_some():
@@ -114,4 +120,5 @@ def test_leader_kills_lose_no_task(tmp_path, queue_type):
             victim.start()
         shop.wait_until(lambda: set(shop.done()) >= set(sent))
         assert set(shop.done()) == set(sent)
-        shop.assert_inspect_works()
+        if protocol == "amqp":  # Celery has no remote control on SQS
+            shop.assert_inspect_works()
