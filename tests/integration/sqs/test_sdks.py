@@ -29,7 +29,7 @@ def installed(manifest, *command):
 
 
 def run(endpoint, *command):
-    return install.run("env", *aws_variables(endpoint), *command)
+    return install.run("env", *aws_variables(endpoint), "timeout", "120", *command)
 
 
 @pytest.mark.skipif(not shutil.which("npm"), reason="needs Node.js and npm")
@@ -53,7 +53,8 @@ def test_cli_pages_sends_receives_and_deletes(broker):
     python = venv(("awscli==1.46.0",))
 
     def sqs(*arguments):
-        return json.loads(run(endpoint, python, "-m", "awscli", "--output", "json", "sqs", *arguments) or "{}")
+        options = ("--endpoint-url", endpoint, "--output", "json")  # version 1 ignores AWS_ENDPOINT_URL for SQS
+        return json.loads(run(endpoint, python, "-m", "awscli", *options, "sqs", *arguments) or "{}")
 
     urls = [sqs("create-queue", "--queue-name", f"cli-{n}")["QueueUrl"] for n in range(2)]
     assert sqs("list-queues", "--queue-name-prefix", "cli-", "--page-size", "1")["QueueUrls"] == urls
