@@ -44,7 +44,11 @@ def _moto_suite(service: str, *files: str) -> Suite:
         MOTO,
         tuple(f"tests/test_{service}/test_{name}.py" for name in files),
         replaced=(("tests/conftest.py", "moto_conftest.py"),),
-        variables=(*aws_variables(), "TEST_SERVER_MODE=true", f"TEST_SERVER_MODE_ENDPOINT=http://localhost:{PORT}"),
+        variables=(
+            *aws_variables(),
+            "TEST_SERVER_MODE=true",
+            f"TEST_SERVER_MODE_ENDPOINT=http://localhost:{PORT}",
+        ),
     )
 
 

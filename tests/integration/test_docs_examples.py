@@ -51,6 +51,8 @@ def run_as_program(source: str, broker: PlaitBroker) -> None:
     source = source.replace("amqp://guest:guest@127.0.0.1:5672/", broker.amqp_url)
     if "127.0.0.1:9092" in source:
         source = source.replace("127.0.0.1:9092", broker.kafka_address)
+    if "http://127.0.0.1:9324" in source:
+        source = source.replace("http://127.0.0.1:9324", broker.sqs_url)
     code = compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
     names: dict[str, Any] = {"__name__": "example"}
     if code.co_flags & inspect.CO_COROUTINE:

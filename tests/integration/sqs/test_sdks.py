@@ -60,7 +60,9 @@ def test_cli_pages_sends_receives_and_deletes(broker):
     assert sqs("list-queues", "--queue-name-prefix", "cli-", "--page-size", "1")["QueueUrls"] == urls
     queue = ("--queue-url", urls[0])
     sent = sqs("send-message", *queue, "--message-body", "one")
-    [message] = sqs("receive-message", *queue, "--wait-time-seconds", "20", "--visibility-timeout", "0")["Messages"]
+    [message] = sqs("receive-message", *queue, "--wait-time-seconds", "20", "--visibility-timeout", "0")[
+        "Messages"
+    ]
     assert (message["MessageId"], message["Body"]) == (sent["MessageId"], "one")
     sqs("delete-message", *queue, f"--receipt-handle={message['ReceiptHandle']}")
     assert "Messages" not in sqs("receive-message", *queue)
