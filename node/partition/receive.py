@@ -17,6 +17,7 @@ from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, LeasedRun
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.delivery_policy import DeliveryPolicy
+from node.partition.parked_receives import IDLE_RECEIVES_MAX, ParkedReceives
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.queue_lifecycle import QueueLifecycle
 from node.records.entries import Command
@@ -127,6 +128,7 @@ class ReceiveHandler:
         self._proposals = proposals
         self._schedule_turn = schedule_turn
         self._waiting: dict[str, _Waiting] = {}  # by owner, oldest first
+        self._parked: ParkedReceives[_Waiting] = ParkedReceives()
         self._releasing: dict[str, Promise[Any]] = {}  # by owner; the last command that requeues its records
         self._attempts: dict[str, int] = {}  # by owner; the lowest attempt that is still valid
         self.next_ms: int | None = None
@@ -144,6 +146,7 @@ class ReceiveHandler:
             request.promise.reject(error or Unavailable(missing))
             return
         self._remember(owner, request.attempt)
+        self._unpark(owner)
         if (earlier := self._waiting.pop(owner, None)) is not None:
             earlier.request.promise.reject(_ended_error())
 
@@ -152,15 +155,20 @@ class ReceiveHandler:
             self._schedule_turn()
 
         def on_closed(error: PlaitError) -> None:
+            self._parked.pop(owner)
             self._waiting.pop(owner, None)
             request.promise.reject(error)
+
+        def on_abandoned() -> None:
+            self._unpark(owner)
+            self._schedule_turn()
 
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
         consumer.whole_groups = request.whole_groups
         waiting = self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
         shared.gaps = self._state.compaction
         self._dispatcher.add(consumer, shared)
-        request.promise.when_abandoned(self._schedule_turn)
+        request.promise.when_abandoned(on_abandoned)
 
     def cancel(self, request: CancelReceive) -> None:
         owner = request.owner
@@ -181,9 +189,12 @@ class ReceiveHandler:
 
     def respond(self, now_ms: int) -> None:
         """Complete the requests that have their records or have timed out. Call this after assigning records."""
-        if not self._waiting:
+        if not self._waiting and not self._parked:
             self.next_ms = None
             return
+        while (first := self._parked.first_deadline()) is not None and first[0] <= now_ms:
+            self._unpark(first[1])
+        idle: Counter[str] = Counter()
         due: list[int] = []
         woken: Counter[str] = Counter()
         for owner, waiting in list(self._waiting.items()):
@@ -199,7 +210,13 @@ class ReceiveHandler:
             elif not request.max_records and available > (0 if timed_out else woken[request.subscription]):
                 woken[request.subscription] += 1  # one record must not wake every long poll
                 self._finish(waiting, ReceiveResult([], available=True))
+            elif not (timed_out or available or _has_records(waiting)) and (
+                idle[request.subscription] >= IDLE_RECEIVES_MAX
+            ):
+                waiting.consumer.throttled = True
+                self._parked.add(owner, request.subscription, waiting.deadline_ms, self._waiting.pop(owner))
             elif not timed_out:
+                idle[request.subscription] += 1
                 due.append(min(waiting.deadline_ms, now_ms + RECHECK_MS) if available else waiting.deadline_ms)
             elif now_ms < waiting.deadline_ms + GRACE_MS and (
                 available or waiting.shared.window.filtered_until < self._state.last_stable_offset
@@ -207,7 +224,20 @@ class ReceiveHandler:
                 due.append(now_ms + RECHECK_MS)
             else:
                 self._finish(waiting, ReceiveResult([]))
+        for name in self._parked.subscriptions():
+            available = self._dispatcher.available(name, self._state.next_offset)
+            available = min(available, self._policy.allowance()) if available else 0
+            for owner in self._parked.oldest(name, max(available, IDLE_RECEIVES_MAX) - idle[name]):
+                self._unpark(owner)
+                self._schedule_turn()
+        if (first := self._parked.first_deadline()) is not None:
+            due.append(first[0])
         self.next_ms = min(due, default=None)
+
+    def _unpark(self, owner: str) -> None:
+        if (waiting := self._parked.pop(owner)) is not None:
+            waiting.consumer.throttled = False
+            self._waiting[owner] = waiting
 
     def _finish(self, waiting: _Waiting, result: ReceiveResult) -> None:
         request = waiting.request
@@ -218,6 +248,7 @@ class ReceiveHandler:
         request.promise.resolve(result._replace(ready=ready))
 
     def _abort(self, owner: str, error: PlaitError) -> None:
+        self._unpark(owner)
         waiting = self._waiting.get(owner)
         if waiting is not None:
             self._remove(waiting)
