@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from cluster.model.topic_settings import LEASE_MS_MIN, QueueSettings
@@ -76,7 +76,7 @@ class SqsQueue:
 def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
     """Find a queue in this node's catalogue, which may be stale. Raises PermissionDenied."""
     view = session.topology.topic(name)
-    return _queue(view) if view is not None and view.kind == "queue" else None
+    return _queue(session, view) if view is not None and view.kind == "queue" else None
 
 
 async def find_queue(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:
@@ -96,7 +96,7 @@ def no_such_queue() -> AwsError:
 
 def list_queues(session: BrokerSession) -> list[SqsQueue]:
     """List the queues in this node's catalogue by name, except those that belong to one connection."""
-    queues = map(_queue, session.topology.topics("queue"))
+    queues = (_queue(session, view) for view in session.topology.topics("queue"))
     return sorted((queue for queue in queues if not queue.settings.exclusive), key=lambda queue: queue.name)
 
 
@@ -112,6 +112,9 @@ async def update_queue(session: BrokerSession, name: str, change: Callable[[SqsQ
     raise AwsError("RequestThrottled", f"Too many requests are changing queue {name}; try again.")
 
 
-def _queue(view: TopicView) -> SqsQueue:
-    assert isinstance(view.settings, QueueSettings)
-    return SqsQueue(view.name, view.topic_id, len(view.groups), view.settings, view.created_ms)
+def _queue(session: BrokerSession, view: TopicView) -> SqsQueue:
+    settings = view.settings
+    assert isinstance(settings, QueueSettings)
+    if settings.dead_letter and (name := session.names.unqualify(settings.dead_letter)) != settings.dead_letter:
+        settings = replace(settings, dead_letter=name)
+    return SqsQueue(view.name, view.topic_id, len(view.groups), settings, view.created_ms)

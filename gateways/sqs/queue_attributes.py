@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
-from cluster.model.topic_settings import LEASE_MS_MIN
+from cluster.model.topic_settings import LEASE_MS_MIN, settings_to_mapping
 from gateways.sqs.errors import AwsError
 from gateways.sqs.queue import MESSAGE_BYTES_MAX, WAIT_S_MAX, SqsQueue
+from gateways.sqs.redrive_policy import ALLOW_POLICY, check_allow_policy, redrive_policy, redrive_settings
+from gateways.sqs.request import Request
 
+REDRIVE_POLICY = "RedrivePolicy"
 RETENTION_S_DEFAULT = 4 * 24 * 3_600
 RETENTION_S_MAX = 14 * 24 * 3_600
 TEXT_CHARACTERS_MAX = 20_480
@@ -33,39 +37,62 @@ _CHOICES = {
 }
 """The first choice is the default."""
 _FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-_DOCUMENTS = ("Policy", "RedriveAllowPolicy", "RedrivePolicy")
-_OPTIONAL = (*_DOCUMENTS, "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds")
+_OPTIONAL = ("Policy", ALLOW_POLICY, "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds")
 _SETTINGS = {"DelaySeconds": "delay_ms", "MessageRetentionPeriod": "max_age_ms", "VisibilityTimeout": "lease_ms"}
-SETTABLE = frozenset((*_RANGES, *_CHOICES, *_OPTIONAL))
+SETTABLE = frozenset((*_RANGES, *_CHOICES, *_OPTIONAL, REDRIVE_POLICY))
 
 
-def normalize(given: Mapping[str, str], fifo: bool) -> dict[str, str]:
-    """Validate attributes, and spell them as `describe` does. An empty value removes one. Raises AwsError."""
-    values = {name: _normalize(name, text) for name, text in given.items()}
-    if values.pop("FifoQueue", str(fifo).lower()) != str(fifo).lower():
+@dataclass(frozen=True, slots=True)
+class Attributes:
+    """The valid attributes of a request."""
+
+    values: dict[str, str]
+    """All but the RedrivePolicy, spelled as `describe` does. An empty value removes an attribute."""
+    redrive: dict[str, Any]
+    """The settings for the RedrivePolicy, if one was given."""
+
+    def settings(self, queue: SqsQueue) -> dict[str, Any]:
+        """Return the settings that give a queue these attributes. Raises AwsError."""
+        values, merged = self.values, _stored(queue) | self.values
+        if merged.get("FifoThroughputLimit") == "perMessageGroupId" and merged["DeduplicationScope"] == "queue":
+            raise invalid_value("FifoThroughputLimit", "perMessageGroupId needs DeduplicationScope messageGroup")
+        settings = queue.with_attributes(
+            {key: text or None for key, text in values.items() if key not in _SETTINGS}
+        )
+        settings |= {setting: int(values[name]) * 1_000 for name, setting in _SETTINGS.items() if name in values}
+        if settings.get("lease_ms") == 0:
+            settings["lease_ms"] = LEASE_MS_MIN
+        return settings | self.redrive
+
+    def differences(self, queue: SqsQueue) -> list[str]:
+        """Return the names of those that have another value on a queue."""
+        current = _stored(queue)
+        names = [name for name, text in self.values.items() if current.get(name, "") != text]
+        if any(getattr(queue.settings, setting) != value for setting, value in self.redrive.items()):
+            names.append(REDRIVE_POLICY)
+        return names
+
+
+async def parse_attributes(request: Request, queue: SqsQueue, given: Mapping[str, str]) -> Attributes:
+    """Validate the attributes for a queue. Raises AwsError."""
+    values, fifo = {name: normalize(name, text) for name, text in given.items()}, str(queue.fifo).lower()
+    if values.pop("FifoQueue", fifo) != fifo:
         raise invalid_value("FifoQueue", "a queue's type cannot be changed")
-    for name in () if fifo else _FIFO_ONLY:
+    for name in () if queue.fifo else _FIFO_ONLY:
         if values.pop(name, "false") != "false":
             raise unknown_attribute(name)
-    return values
+    policy = values.pop(REDRIVE_POLICY, None)
+    return Attributes(values, {} if policy is None else await redrive_settings(request, queue.name, policy))
 
 
-def to_settings(queue: SqsQueue, values: Mapping[str, str]) -> dict[str, Any]:
-    """Return the settings that give a queue these normalized attributes. Raises AwsError."""
-    merged = describe(queue) | dict(values)
-    if merged.get("FifoThroughputLimit") == "perMessageGroupId" and merged["DeduplicationScope"] == "queue":
-        raise invalid_value("FifoThroughputLimit", "perMessageGroupId needs DeduplicationScope messageGroup")
-    settings = queue.with_attributes(
-        {name: text or None for name, text in values.items() if name not in _SETTINGS}
-    )
-    settings |= {setting: int(values[name]) * 1_000 for name, setting in _SETTINGS.items() if name in values}
-    if settings.get("lease_ms") == 0:
-        settings["lease_ms"] = LEASE_MS_MIN
-    return settings
+def describe(request: Request, queue: SqsQueue) -> dict[str, str]:
+    """Return the settable attributes that a queue has."""
+    policy = redrive_policy(request, settings_to_mapping(queue.settings))
+    return _stored(queue) | ({REDRIVE_POLICY: policy} if policy else {})
 
 
-def describe(queue: SqsQueue) -> dict[str, str]:
-    """Return the settable attributes that a queue has. One without an age limit reports SQS's longest."""
+def _stored(queue: SqsQueue) -> dict[str, str]:
+    """Return all but the RedrivePolicy. A queue without an age limit reports SQS's longest."""
     settings = queue.settings
     values = {
         "DelaySeconds": _seconds(settings.delay_ms),
@@ -98,7 +125,8 @@ def invalid_value(name: str, reason: str) -> AwsError:
     return AwsError("InvalidAttributeValue", f"Invalid value for the parameter {name}. Reason: {reason}.")
 
 
-def _normalize(name: str, text: str) -> str:
+def normalize(name: str, text: str) -> str:
+    """Validate one attribute, and return its canonical text. Raises AwsError."""
     if name not in SETTABLE:
         raise unknown_attribute(name)
     if len(text) > TEXT_CHARACTERS_MAX:
@@ -115,10 +143,12 @@ def _normalize(name: str, text: str) -> str:
         if choice is None:
             raise invalid_value(name, f"it must be {' or '.join(_CHOICES[name])}, not {text!r:.100}")
         return choice
-    if name in _DOCUMENTS:
+    if name == "Policy":
         document = parse_document(name, text)
         return msgspec.json.encode(document).decode() if document else ""
-    return text
+    if name == REDRIVE_POLICY and text == "{}":
+        return ""
+    return check_allow_policy(text) if name == ALLOW_POLICY else text
 
 
 def _seconds(duration_ms: int) -> str:

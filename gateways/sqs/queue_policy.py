@@ -10,7 +10,7 @@ import msgspec
 from gateways.sqs.addresses import queue_name
 from gateways.sqs.errors import SQS, AwsError
 from gateways.sqs.queue import SqsQueue, update_queue
-from gateways.sqs.queue_attributes import normalize, parse_document, to_settings
+from gateways.sqs.queue_attributes import normalize, parse_document
 from gateways.sqs.request import Handlers, QueueParams, Request, Result
 
 ACTIONS_MAX = 7
@@ -97,7 +97,7 @@ def _split(queue: SqsQueue, label: str) -> tuple[dict[str, Any], list[Any], list
 
 def _with_statements(queue: SqsQueue, policy: dict[str, Any], statements: list[Any]) -> dict[str, Any]:
     text = msgspec.json.encode(policy | {"Statement": statements}).decode() if statements else ""
-    return to_settings(queue, normalize({"Policy": text}, queue.fifo))
+    return queue.with_attributes({"Policy": normalize("Policy", text) or None})
 
 
 def _one_or_all(values: list[str]) -> str | list[str]:

@@ -23,9 +23,9 @@ from gateways.sqs.queue import (
 from gateways.sqs.queue_attributes import (
     RETENTION_S_DEFAULT,
     SETTABLE,
+    Attributes,
     describe,
-    normalize,
-    to_settings,
+    parse_attributes,
     unknown_attribute,
 )
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
@@ -72,13 +72,13 @@ async def _create(request: Request, params: CreateQueue) -> Result:
     name, broker = params.queue_name, request.broker
     fifo = params.attributes.get("FifoQueue", "").lower() == "true"
     _check_name(name, fifo)
-    values = normalize(params.attributes, fifo)
+    new = SqsQueue(name, 0, 1, QueueSettings(), 0)
+    attributes = await parse_attributes(request, new, params.attributes)
     await broker.topology.refresh().wait()
     existing = lookup(broker, name)
     if existing is None:
-        new = SqsQueue(name, 0, 1, QueueSettings(), 0)
         new.settings = replace(new.settings, **queue_tags.with_tags(new, params.tags))
-        settings = to_settings(new, {"MessageRetentionPeriod": str(RETENTION_S_DEFAULT)} | values)
+        settings = {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | attributes.settings(new)
         try:
             await broker.admin.create("queue", name, settings).wait()
         except AlreadyExists:  # a concurrent request created it, or a topic has the name
@@ -86,7 +86,7 @@ async def _create(request: Request, params: CreateQueue) -> Result:
             if (existing := lookup(broker, name)) is None:
                 raise
     if existing is not None:
-        _check_same(existing, values, params.tags)
+        _check_same(existing, attributes, params.tags)
     return {"QueueUrl": request.queue_url(name)}
 
 
@@ -104,9 +104,8 @@ def _check_name(name: str, fifo: bool) -> None:
     raise AwsError("InvalidParameterValue", message)
 
 
-def _check_same(queue: SqsQueue, values: dict[str, str], tags: dict[str, str]) -> None:
-    current = describe(queue)
-    different = [f"attribute {name}" for name, text in values.items() if current.get(name, "") != text]
+def _check_same(queue: SqsQueue, attributes: Attributes, tags: dict[str, str]) -> None:
+    different = [f"attribute {name}" for name in attributes.differences(queue)]
     if not tags.items() <= queue_tags.tags_of(queue).items():
         different.append("tags")
     if different:
@@ -142,7 +141,7 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
     if unknown := wanted - _READABLE:
         raise unknown_attribute(min(unknown))
     created = str(queue.created_ms // 1_000)
-    values = describe(queue) | {
+    values = describe(request, queue) | {
         "QueueArn": request.arn(SQS, queue.name),
         "CreatedTimestamp": created,
         _MODIFIED: queue.attribute(_MODIFIED) or created,
@@ -159,8 +158,9 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
 
 async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
     queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
-    values = normalize(params.attributes, queue.fifo) | {_MODIFIED: str(request.env.clock.wall_ms() // 1_000)}
-    await update_queue(request.broker, queue.name, lambda current: to_settings(current, values))
+    attributes = await parse_attributes(request, queue, params.attributes)
+    attributes.values[_MODIFIED] = str(request.env.clock.wall_ms() // 1_000)
+    await update_queue(request.broker, queue.name, attributes.settings)
     return {}
 
 

@@ -139,3 +139,57 @@ def test_permissions_edit_the_policy(sqs, url):
     sqs.remove_permission(QueueUrl=url, Label="senders")
     assert "Policy" not in attributes(sqs, url)
     assert code(sqs.remove_permission, QueueUrl=url, Label="senders") == "InvalidParameterValue"
+
+
+def test_a_redrive_policy_is_compared_by_meaning(sqs, name, url):
+    policy = {"deadLetterTargetArn": attributes(sqs, url)["QueueArn"], "maxReceiveCount": 3}
+
+    def create(count):
+        text = json.dumps(policy | {"maxReceiveCount": count})
+        return sqs.create_queue(QueueName=f"{name}-source", Attributes={"RedrivePolicy": text})["QueueUrl"]
+
+    source = create("3")
+    assert create(3) == source
+    assert code(create, count=4) == "QueueAlreadyExists"
+    assert json.loads(attributes(sqs, source)["RedrivePolicy"]) == policy
+    sqs.set_queue_attributes(QueueUrl=source, Attributes={"RedrivePolicy": ""})
+    assert "RedrivePolicy" not in attributes(sqs, source)
+
+
+async def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):
+    def counts():
+        found = attributes(sqs, name)
+        return [int(found[f"ApproximateNumberOfMessages{kind}"]) for kind in ("", "NotVisible", "Delayed")]
+
+    async with broker.native() as client:
+        await client.topic(f"{name}-topic")
+        assert code(sqs.create_queue, QueueName=f"{name}-topic") == "QueueAlreadyExists"
+        assert code(sqs.get_queue_url, QueueName=f"{name}-topic") == MISSING
+        queue = await client.queue(name, attributes={"other": 1, "sqs.MaximumMessageSize": "large"})
+        await queue.publish_many([b"a", b"b", b"c"])
+        for _ in range(3):
+            await queue.publish(b"later", delay_s=600)
+        async with queue.consume(prefetch=1) as consumer:
+            await anext(aiter(consumer))
+            assert counts() == [2, 1, 3]
+            sqs.purge_queue(QueueUrl=name)
+            assert counts() == [0, 0, 0]
+        assert attributes(sqs, name)["MaximumMessageSize"] == "1048576"
+        sqs.set_queue_attributes(QueueUrl=name, Attributes={"MessageRetentionPeriod": "60"})
+        settings = (await queue.describe()).settings
+        assert (settings["max_age_ms"], settings["attributes"]["other"]) == (60_000, 1)
+
+
+@pytest.mark.verify
+def test_administration_survives_the_loss_of_each_node(cluster, name):
+    clients = [node.client(retries=None) for node in cluster.nodes]
+    url = clients[0].create_queue(QueueName=name, Attributes={"DelaySeconds": "7"})["QueueUrl"]
+    for number, node in enumerate(cluster.nodes):
+        node.kill()
+        writer, reader = clients[number - 1], clients[number - 2]
+        writer.tag_queue(QueueUrl=url, Tags={str(number): "v"})
+        writer.create_queue(QueueName=f"{name}-{number}")
+        assert len(reader.list_queue_tags(QueueUrl=url)["Tags"]) == number + 1
+        assert len(reader.list_queues(QueueNamePrefix=name)["QueueUrls"]) == number + 2
+        assert attributes(reader, url)["DelaySeconds"] == "7"
+        node.start()
