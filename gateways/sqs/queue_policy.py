@@ -9,6 +9,7 @@ import msgspec
 
 from gateways.sqs.addresses import queue_name
 from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.failover import retrying
 from gateways.sqs.queue import SqsQueue, update_queue
 from gateways.sqs.queue_attributes import normalize, parse_document
 from gateways.sqs.request import Handlers, QueueParams, Request, Result
@@ -109,4 +110,4 @@ def _invalid(parameter: str, value: str, reason: str) -> AwsError:
     return AwsError("InvalidParameterValue", message)
 
 
-HANDLERS: Handlers = {"AddPermission": _add, "RemovePermission": _remove}
+HANDLERS: Handlers = {"AddPermission": retrying(_add), "RemovePermission": retrying(_remove)}

@@ -9,6 +9,7 @@ from msgspec import field
 
 from gateways.sqs.addresses import queue_name
 from gateways.sqs.errors import AwsError
+from gateways.sqs.failover import retrying
 from gateways.sqs.queue import ATTRIBUTE_PREFIX, SqsQueue, find_queue, update_queue
 from gateways.sqs.request import Handlers, QueueParams, Request, Result
 
@@ -69,4 +70,4 @@ async def _list(request: Request, params: QueueParams) -> Result:
     return {"Tags": tags} if tags else {}
 
 
-HANDLERS: Handlers = {"TagQueue": _tag, "UntagQueue": _untag, "ListQueueTags": _list}
+HANDLERS: Handlers = {"TagQueue": retrying(_tag), "UntagQueue": retrying(_untag), "ListQueueTags": retrying(_list)}

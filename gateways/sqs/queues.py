@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import replace
 
 from msgspec import field
@@ -11,6 +12,7 @@ from cluster.model.topic_settings import QueueSettings
 from gateways.sqs import queue_policy, queue_tags
 from gateways.sqs.addresses import queue_name
 from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.failover import retrying, through_failover
 from gateways.sqs.queue import (
     FIFO_SUFFIX,
     SqsQueue,
@@ -29,7 +31,7 @@ from gateways.sqs.queue_attributes import (
     unknown_attribute,
 )
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
-from plait.wire.errors import AlreadyExists
+from plait.wire.errors import AlreadyExists, NotFound
 
 NAME_CHARACTERS_MAX = 80
 PAGE_QUEUES_MAX = 1_000
@@ -171,19 +173,21 @@ async def _purge(request: Request, params: QueueParams) -> Result:
 
 
 async def _delete(request: Request, params: QueueParams) -> Result:
-    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
-    await request.broker.admin.delete(queue.name, queue.id).wait()
+    broker, name = request.broker, queue_name(params.queue_url)
+    queue = await through_failover(request, lambda: find_queue(broker, name, current=True))
+    with suppress(NotFound):  # an earlier attempt, or another request, deleted it
+        await through_failover(request, lambda: broker.admin.delete(name, queue.id).wait())
     return {}
 
 
 HANDLERS: Handlers = {
-    "CreateQueue": _create,
+    "CreateQueue": retrying(_create),
     "DeleteQueue": _delete,
-    "GetQueueAttributes": _get_attributes,
-    "GetQueueUrl": _get_url,
-    "ListQueues": _list,
-    "PurgeQueue": _purge,
-    "SetQueueAttributes": _set_attributes,
+    "GetQueueAttributes": retrying(_get_attributes),
+    "GetQueueUrl": retrying(_get_url),
+    "ListQueues": retrying(_list),
+    "PurgeQueue": retrying(_purge),
+    "SetQueueAttributes": retrying(_set_attributes),
     **queue_tags.HANDLERS,
     **queue_policy.HANDLERS,
 }

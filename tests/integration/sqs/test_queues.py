@@ -156,27 +156,27 @@ def test_a_redrive_policy_is_compared_by_meaning(sqs, name, url):
     assert "RedrivePolicy" not in attributes(sqs, source)
 
 
-async def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):
+def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):
     def counts():
         found = attributes(sqs, name)
         return [int(found[f"ApproximateNumberOfMessages{kind}"]) for kind in ("", "NotVisible", "Delayed")]
 
-    async with broker.native() as client:
-        await client.topic(f"{name}-topic")
+    with broker.native() as client:
+        client.topic(f"{name}-topic")
         assert code(sqs.create_queue, QueueName=f"{name}-topic") == "QueueAlreadyExists"
         assert code(sqs.get_queue_url, QueueName=f"{name}-topic") == MISSING
-        queue = await client.queue(name, attributes={"other": 1, "sqs.MaximumMessageSize": "large"})
-        await queue.publish_many([b"a", b"b", b"c"])
+        queue = client.queue(name, attributes={"other": 1, "sqs.MaximumMessageSize": "large"})
+        queue.publish_many([b"a", b"b", b"c"])
         for _ in range(3):
-            await queue.publish(b"later", delay_s=600)
-        async with queue.consume(prefetch=1) as consumer:
-            await anext(aiter(consumer))
+            queue.publish(b"later", delay_s=600)
+        with queue.consume(prefetch=1) as consumer:
+            next(iter(consumer))
             assert counts() == [2, 1, 3]
             sqs.purge_queue(QueueUrl=name)
             assert counts() == [0, 0, 0]
         assert attributes(sqs, name)["MaximumMessageSize"] == "1048576"
         sqs.set_queue_attributes(QueueUrl=name, Attributes={"MessageRetentionPeriod": "60"})
-        settings = (await queue.describe()).settings
+        settings = queue.describe().settings
         assert (settings["max_age_ms"], settings["attributes"]["other"]) == (60_000, 1)
 
 
