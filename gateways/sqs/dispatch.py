@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
+from email.utils import formatdate
 from functools import partial
 from typing import Any, get_type_hints
 
@@ -14,7 +15,7 @@ from gateways.sqs import json_protocol, metrics, query_protocol, xml_responses
 from gateways.sqs.auth import Authenticator
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.query_protocol import Form
-from gateways.sqs.request import Context, Handler, Handlers, Request, Result
+from gateways.sqs.request import TARGET_HEADER, Context, Handler, Handlers, Request, Result
 from replication.runtime.actor import Promise
 
 
@@ -61,8 +62,13 @@ class Dispatcher:
     def encode_error(self, error: AwsError, service: str = SQS, *, is_json: bool = False) -> HttpResponse:
         self.counters.errors[error.shape] += 1
         if is_json:
-            return json_protocol.encode_error(error, self._context.new_id())
-        return xml_responses.encode_error(service, error, self._context.new_id())
+            response = json_protocol.encode_error(error, self._context.new_id())
+        else:
+            response = xml_responses.encode_error(service, error, self._context.new_id())
+        # After a signature error, the SDKs correct their clock from this header.
+        date = formatdate(self._context.env.clock.wall_ms() // 1000, usegmt=True)
+        response.headers += f"Date: {date}\r\n".encode()
+        return response
 
     def _identify(self, request: Request) -> Form | None:
         """Set the request's service and action. Return its form, if it uses the Query protocol."""
@@ -70,7 +76,7 @@ class Dispatcher:
         if http.method not in (b"POST", b"GET"):
             raise AwsError("InvalidAction", f"The method {http.method.decode()} is not allowed; use POST.", 405)
         if request.is_json:
-            action = http.headers[b"x-amz-target"].decode("latin-1").removeprefix(json_protocol.TARGET_PREFIX)
+            action = http.headers[TARGET_HEADER].decode("latin-1").removeprefix(json_protocol.TARGET_PREFIX)
         else:
             form = query_protocol.parse_form(http)
             action = str(form.get("Action", ""))

@@ -8,7 +8,6 @@ parameters says where the lists and maps are. SQS names their items in the singu
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import unquote_to_bytes
 
 import msgspec
 from msgspec import inspect
@@ -98,7 +97,7 @@ class _Reader:
 
     def _items(self, node: Form | str, name: str) -> list[Any]:
         if isinstance(node, dict):
-            node = node.get("member", node.get("entry", node))
+            node = node.get("member") or node.get("entry") or node
         if isinstance(node, str):
             return [node] if node else []
         if not any(index.isdigit() for index in node):
@@ -133,8 +132,12 @@ def _insert(form: Form, name: str, value: str) -> None:
 
 
 def _unquote(text: bytes) -> str:
+    """Decode `%41` as the escape `\\x41`. With urllib, a large message would block the event loop."""
+    text = text.replace(b"+", b" ")
     try:
-        return unquote_to_bytes(text.replace(b"+", b" ")).decode()
+        if b"%" in text:
+            text = text.replace(b"\\", b"\\\\").replace(b"%", b"\\x").decode("unicode_escape").encode("latin-1")
+        return text.decode()
     except UnicodeDecodeError:
         raise _malformed("a parameter is not percent-encoded UTF-8") from None
 

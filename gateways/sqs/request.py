@@ -26,6 +26,8 @@ Handler = Callable[["Request", Any], Result | Promise[Result] | Awaitable[Result
 Handlers = dict[str, Handler]
 S = TypeVar("S")
 
+TARGET_HEADER = b"x-amz-target"
+"""Names the action in the JSON protocol."""
 _CREDENTIAL_REGION = re.compile(rb"(?:/|%2F)\d{8}(?:/|%2F)([a-z0-9-]{1,32})(?:/|%2F)")
 _HOST = re.compile(rb"[\w.:\[\]-]{1,260}")
 
@@ -77,7 +79,7 @@ class Request:
         self.http = http
         self.service = SQS
         self.action = ""
-        self.is_json = b"x-amz-target" in http.headers
+        self.is_json = TARGET_HEADER in http.headers
 
     @property
     def region(self) -> str:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
 from gateways.common.http.server import HttpListener
 from gateways.common.limits import ListenerLimits
 from gateways.sqs import metrics
 from gateways.sqs.dispatch import Dispatcher
 from gateways.sqs.errors import AwsError
 from gateways.sqs.handlers import HANDLERS
-from gateways.sqs.request import Context
+from gateways.sqs.request import TARGET_HEADER, Context
 from node.broker import Broker
 from node.monitoring.prometheus import Page
 from plait.wire.addresses import join_address
@@ -39,9 +39,9 @@ class SqsGateway(HttpListener):
     def handle(self, request: HttpRequest) -> None:
         self._dispatcher.handle(request)
 
-    def refusal(self, status: int, message: str) -> HttpResponse:
+    def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse:
         shape = HTTPStatus(status).phrase.replace(" ", "").replace("-", "")
-        return self._dispatcher.encode_error(AwsError(shape, message, status))
+        return self._dispatcher.encode_error(AwsError(shape, message, status), is_json=TARGET_HEADER in headers)
 
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self._dispatcher.counters)

@@ -6,6 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 
+Headers = dict[bytes, bytes]
+"""Values by lower-case name. Those of a repeated header are joined by commas, in order."""
+
 _STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus}
 
 
@@ -42,12 +45,11 @@ class HttpRequest:
     respond: Callable[[HttpResponse], None]
     """Sends the response. Call it once, from any task. It does nothing after the client has left."""
 
-    def __init__(self, method: bytes, target: bytes, headers: dict[bytes, bytes]) -> None:
+    def __init__(self, method: bytes, target: bytes, headers: Headers) -> None:
         self.method = method
         self.target = target
         """The path and query as the client sent them, without decoding."""
         self.headers = headers
-        """Values by lower-case name. Those of a repeated header are joined by commas, in order."""
         self.body = b""
         self.keep_alive = True
         self.is_http_10 = False

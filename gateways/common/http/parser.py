@@ -6,7 +6,7 @@ from collections import deque
 
 import httptools
 
-from gateways.common.http.messages import HttpRequest
+from gateways.common.http.messages import Headers, HttpRequest
 from plait.wire import Buffer
 
 HEAD_BYTES_MAX = 64 * 1024
@@ -34,11 +34,12 @@ class RequestParser:
         """Whether the head of any request has arrived."""
         self.expects_continue = False
         """Whether the client waits for "100 Continue" before it sends the current request's body."""
+        self.headers: Headers = {}
+        """Those of the unfinished request."""
         self._body_bytes_max = body_bytes_max
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._request: HttpRequest | None = None
         self._target = b""
-        self._headers: dict[bytes, bytes] = {}
         self._body = bytearray()
         self._header_count = self._head_bytes = 0
         self._unreported_bytes = 0
@@ -53,7 +54,7 @@ class RequestParser:
             return
         self._unreported_bytes += len(data)
         try:
-            self._parser.feed_data(data)
+            self._parse(data)
             if self._unreported_bytes > 2 * HEAD_BYTES_MAX:
                 raise _head_too_large()
         except HttpError as error:
@@ -68,8 +69,21 @@ class RequestParser:
     def close(self) -> None:
         """Drop the unfinished request and ignore further input."""
         self._parser = self._request = None
-        self._body, self._headers, self._head_bytes = bytearray(), {}, 0
+        self._body, self._head_bytes = bytearray(), 0
         self.mid_request = self.expects_continue = False
+
+    def _parse(self, data: Buffer) -> None:
+        """Ignore offers to switch protocols, such as h2c. httptools stops at one, so parse that head again."""
+        while self._parser is not None:
+            try:
+                self._parser.feed_data(data)
+                return
+            except httptools.HttpParserUpgrade as upgrade:
+                request, data = self.requests.pop(), memoryview(data)[upgrade.args[0] :]
+            lines = b"".join(b"%s: %s\r\n" % each for each in request.headers.items() if each[0] != b"upgrade")
+            version = b"1.0" if request.is_http_10 else b"1.1"
+            self._parser = httptools.HttpRequestParser(self)
+            self._parser.feed_data(b"%s %s HTTP/%s\r\n%s\r\n" % (request.method, request.target, version, lines))
 
     def _fail(self, error: HttpError) -> None:
         self.error = HttpError(error.status, error.message)  # without the traceback, which holds the input
@@ -92,19 +106,20 @@ class RequestParser:
         if self._head_bytes > HEAD_BYTES_MAX or self._header_count > HEADERS_MAX:
             raise _head_too_large()
         if self._request is None:  # trailers are dropped
-            name, value, headers = name.lower(), value.strip(b" \t"), self._headers
+            name, value, headers = name.lower(), value.strip(b" \t"), self.headers
             headers[name] = headers[name] + b"," + value if name in headers else value
 
     def on_headers_complete(self) -> None:
-        parser, headers = self._parser, self._headers
+        parser, headers = self._parser, self.headers
         assert parser is not None
-        if parser.should_upgrade():
-            raise HttpError(400, "this port does not switch protocols; use HTTP/1.1 without Upgrade or CONNECT")
+        method = parser.get_method()
+        if method == b"CONNECT":
+            raise HttpError(501, "this port is not a proxy; use it as the client's endpoint")
         if headers.get(b"transfer-encoding", b"chunked").lower() != b"chunked":
             raise HttpError(501, "the only supported Transfer-Encoding is chunked")
         if int(headers.get(b"content-length", b"").lstrip(b"0") or 0) > self._body_bytes_max:
             raise self._body_too_large()
-        self._request = request = HttpRequest(parser.get_method(), self._target, headers)
+        self._request = request = HttpRequest(method, self._target, headers)
         request.keep_alive = parser.should_keep_alive()
         request.is_http_10 = parser.get_http_version() == "1.0"
         self.has_head = True
@@ -122,7 +137,7 @@ class RequestParser:
         assert request is not None
         request.body = bytes(self._body)
         self.requests.append(request)
-        self._request, self._target, self._headers = None, b"", {}
+        self._request, self._target, self.headers = None, b"", {}
         self._body.clear()
         self._header_count = self._head_bytes = self._unreported_bytes = 0
         self.mid_request = self.expects_continue = False

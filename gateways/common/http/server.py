@@ -6,7 +6,7 @@ from abc import abstractmethod
 
 from gateways.common.connection import Connection
 from gateways.common.counters import ListenerCounters
-from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
 from gateways.common.http.session import CLOSE, IDLE_TIMEOUT_S, HttpSession, status_of
 from gateways.common.limits import ListenerLimits
 from gateways.common.listener import CHECKS_PER_TIMEOUT, Listener
@@ -29,13 +29,13 @@ class HttpListener(Listener):
     def handle(self, request: HttpRequest) -> None: ...
 
     @abstractmethod
-    def refusal(self, status: int, message: str) -> HttpResponse: ...
+    def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse: ...
 
     def new_session(self, connection: Connection) -> HttpSession:
         return HttpSession(self, self.limits, connection)
 
     def encode_refusal(self, error: PlaitError) -> bytes:
-        response = self.refusal(status_of(error), error.message)
+        response = self.refusal(status_of(error), error.message, {})
         return response.encode_head(CLOSE) + response.body
 
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Protocol
 
-from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
 from gateways.common.http.parser import RequestParser
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Driver
@@ -24,8 +24,8 @@ class Application(Protocol):
     def handle(self, request: HttpRequest) -> None:
         """Start to serve a request, without blocking. Call `request.respond` now or later."""
 
-    def refusal(self, status: int, message: str) -> HttpResponse:
-        """Build the response for an error of the HTTP layer."""
+    def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse:
+        """Build the response for an error of the HTTP layer. `headers` are those that have arrived."""
 
 
 def status_of(error: PlaitError) -> int:
@@ -84,8 +84,9 @@ class HttpSession:
             elif parser.expects_continue:
                 parser.expects_continue = False
                 self.write_buffer.append((b"HTTP/1.1 100 Continue\r\n\r\n",))
-        # Reading continues during a long poll, so that a disconnect is noticed.
-        was_paused, self.reading_paused = self.reading_paused, bool(parser.requests)
+        # Until the next request begins, reading continues, so that a disconnect during a long poll is noticed.
+        was_paused = self.reading_paused
+        self.reading_paused = bool(parser.requests) or (parser.mid_request and self._running is not None)
         if was_paused and not self.reading_paused:
             self._driver.reading_resumed()
 
@@ -141,7 +142,8 @@ class HttpSession:
             self._disconnect(*output)
 
     def _refuse(self, status: int, message: str) -> None:
-        response = self._application.refusal(status, message)
+        headers = self._parser.headers if self._running is None else self._running.headers
+        response = self._application.refusal(status, message, headers)
         self._disconnect(response.encode_head(CLOSE), response.body)
 
     def _disconnect(self, *output: bytes) -> None:
