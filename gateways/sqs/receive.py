@@ -10,7 +10,7 @@ from msgspec import field
 
 from gateways.sqs import fifo
 from gateways.sqs.addresses import ACCOUNT
-from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.errors import SQS, AwsError, invalid_parameter
 from gateways.sqs.message import Attribute, Message, attributes_md5, body_md5, format_id, message_of
 from gateways.sqs.message_checks import TRACE_HEADER, VISIBILITY_S_MAX, check_range
 from gateways.sqs.pending import Pending, on_queue, when_done
@@ -25,6 +25,7 @@ from replication.runtime.actor import Promise
 
 MESSAGES_MAX = 10
 WAIT_S_MAX = 20
+NAMES_MAX = 500
 BRIEF_LEASE_MS = 1_000
 """The lease of a message received with a visibility timeout of 0, which is requeued before the response."""
 
@@ -47,6 +48,9 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     check_range("MaxNumberOfMessages", params.max_number_of_messages, 1, MESSAGES_MAX)
     check_range("VisibilityTimeout", params.visibility_timeout, 0, VISIBILITY_S_MAX)
     check_range("WaitTimeSeconds", params.wait_time_seconds, 0, WAIT_S_MAX)
+    names = params.attribute_names, params.message_system_attribute_names, params.message_attribute_names
+    if (count := sum(map(len, names))) > NAMES_MAX:
+        raise invalid_parameter(SQS, f"The request names {count} attributes, the limit is {NAMES_MAX}. Use All.")
     attempt_id = params.receive_request_attempt_id if queue.fifo else None
     request_id = fifo.attempt_request_id(attempt_id) if attempt_id else f"{request.env.random.getrandbits(96):x}"
     visibility_ms = queue.visibility_ms if params.visibility_timeout is None else params.visibility_timeout * 1_000

@@ -178,6 +178,59 @@ def test_long_poll_takes_nothing_after_its_caller_left(broker, sqs, url):
     assert [message["Attributes"]["ApproximateReceiveCount"] for message in receive(sqs, url)] == ["1"]
 
 
+@pytest.mark.parametrize(
+    "params",
+    [
+        {"MaxNumberOfMessages": 0},
+        {"MaxNumberOfMessages": 11},
+        {"WaitTimeSeconds": 21},
+        {"VisibilityTimeout": -1},
+        {"MessageAttributeNames": ["a"] * 501},
+    ],
+)
+def test_invalid_receive_is_refused(sqs, url, params):
+    assert error_code(sqs.receive_message, QueueUrl=url, **params) == "InvalidParameterValue"
+
+
+def test_native_messages_are_received_from_all_partitions(broker, sqs, name):
+    with broker.native() as client:
+        queue = client.queue(name, partitions=2)
+        queue.publish(b"\xff\0", key="k", headers={"ok": "v", "raw": b"\xff", "no good": "v"}, partition=0)
+        queue.publish(b"", partition=1)
+    url = sqs.get_queue_url(QueueName=name)["QueueUrl"]
+    ids = {message["MessageId"] for message in receive(sqs, url, VisibilityTimeout=0)}
+    messages = {message["Body"]: message for message in receive(sqs, url, VisibilityTimeout=0)}
+    assert messages.keys() == {"/wA=", ""}
+    assert sorted(message["MessageId"] for message in messages.values()) == sorted(ids)
+    assert messages["/wA="]["MessageAttributes"] == {
+        "ok": text("v"),
+        "raw": {"DataType": "Binary", "BinaryValue": b"\xff"},
+        "plait.key": text("k"),
+        "plait.body-encoding": text("base64"),
+    }
+    entries = [{"Id": each["MessageId"], "ReceiptHandle": each["ReceiptHandle"]} for each in messages.values()]
+    sqs.delete_message_batch(QueueUrl=url, Entries=entries)
+    assert receive(sqs, url) == []
+
+
+def test_native_consumer_sees_body_and_attributes(broker, sqs, url, name):
+    sqs.send_message(QueueUrl=url, MessageBody="x", MessageAttributes={"k": text("v")})
+    with broker.native() as client:
+        (message,) = client.queue(name).receive()
+        assert (message.value, dict(message.headers)["k"]) == (b"x", b"v")
+
+
+def test_full_queue_throttles_senders(broker, sqs, name):
+    with broker.native() as client:
+        client.queue(name, max_backlog_records=1, overflow="refuse")
+    url = sqs.get_queue_url(QueueName=name)["QueueUrl"]
+    sqs.send_message(QueueUrl=url, MessageBody="x")
+    assert error_code(sqs.send_message, QueueUrl=url, MessageBody="y") == "RequestThrottled"
+    entries = [{"Id": "a", "MessageBody": "y"}]
+    assert error_code(sqs.send_message_batch, QueueUrl=url, Entries=entries) == "RequestThrottled"
+    assert [message["Body"] for message in receive(sqs, url)] == ["x"]
+
+
 @pytest.mark.verify
 def test_handles_survive_a_leader_kill(cluster, name):
     with closing(cluster.nodes[0].client(retries=None)) as sqs:
