@@ -55,7 +55,7 @@ def test_invalid_declarations(arguments, text):
         settings_of(arguments, durable=False)
 
 
-@pytest.mark.parametrize("attributes", [{"a": "x" * 5_000}, {"a": 1.5}, {1: "a"}, {"a": 2**63}, "a"])
+@pytest.mark.parametrize("attributes", [{"a": "x" * 32_768}, {"a": 1.5}, {1: "a"}, {"a": 2**63}, "a"])
 def test_attributes_are_flat_and_bounded(attributes):
     with pytest.raises(SettingInvalid, match="setting attributes"):
         settings_from("queue", {"attributes": attributes})
