@@ -42,7 +42,12 @@ def batch_result(request: Request, ids: Sequence[str], outcomes: Sequence[Result
         else:
             successful.append({"Id": entry_id, **outcome})
     for _, error in () if successful else failed:
-        if error.status >= 500 or error.shape in ("RequestThrottled", "AccessDenied", "QueueDoesNotExist"):
+        if error.status >= 500 or error.shape in (
+            "RequestThrottled",
+            "Throttled",
+            "AccessDenied",
+            "QueueDoesNotExist",
+        ):
             raise error
     return {"Successful": successful, "Failed": [request.failure(*each) for each in failed]}
 

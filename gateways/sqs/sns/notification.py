@@ -1,0 +1,151 @@
+"""Validate a published message, and derive from it what filter policies and subscribers see."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import cached_property
+from hashlib import sha256
+from typing import Any
+
+import msgspec
+
+from gateways.sqs.errors import SNS, AwsError
+from gateways.sqs.message import Attribute
+from gateways.sqs.message_checks import AttributeValue, checked_attribute
+from gateways.sqs.queue import FIFO_SUFFIX
+from gateways.sqs.request import Params
+from gateways.sqs.sns.resources import invalid, json_object
+
+SUBJECT = re.compile(r"[^\x00-\x1f\x7f]{1,100}")
+ORDERING_ID = re.compile(r"[!-~]{1,128}")
+ARRAY_TYPE = "String.Array"
+
+
+class Content(Params, kw_only=True):
+    """The parameters that Publish shares with the entries of PublishBatch."""
+
+    message: str = ""
+    subject: str | None = None
+    message_structure: str = ""
+    message_attributes: dict[str, AttributeValue] = msgspec.field(default_factory=dict)
+    message_group_id: str | None = None
+    message_deduplication_id: str | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.message.encode()) + sum(
+            len((name + each.data_type + (each.string_value or "")).encode()) + len(each.binary_value or b"")
+            for name, each in self.message_attributes.items()
+        )
+
+
+@dataclass
+class Notification:
+    text: str
+    subject: str | None
+    attributes: dict[str, Attribute]
+    group_id: str | None
+    dedup_id: str | None
+    """Set if, and only if, the topic is a FIFO topic."""
+    message_id: str = ""
+    sequence_number: str = ""
+    time_ms: int = 0
+
+    @cached_property
+    def body(self) -> bytes:
+        return self.text.encode()
+
+    @cached_property
+    def body_document(self) -> dict[str, Any]:
+        """What a filter policy on the message body sees. It is empty if the body is not a JSON object."""
+        return json_object(self.text) or {}
+
+    @cached_property
+    def attributes_document(self) -> dict[str, Any]:
+        """What a filter policy on message attributes sees. It ignores binary ones."""
+        document: dict[str, Any] = {}
+        for name, (data_type, value) in self.attributes.items():
+            if data_type.startswith("Number"):
+                document[name] = float(value)
+            elif data_type.startswith("String"):
+                document[name] = value.decode()
+            if data_type == ARRAY_TYPE:
+                with suppress(ValueError, RecursionError):
+                    document[name] = msgspec.json.decode(value)
+        return document
+
+    def envelope(self, topic_arn: str, unsubscribe_url: str) -> bytes:
+        timestamp = datetime.fromtimestamp(self.time_ms // 1_000, UTC)
+        fields = {
+            "Type": "Notification",
+            "MessageId": self.message_id,
+            "SequenceNumber": self.sequence_number,
+            "TopicArn": topic_arn,
+            "Subject": self.subject,
+            "Message": self.text,
+            "Timestamp": f"{timestamp:%Y-%m-%dT%H:%M:%S}.{self.time_ms % 1_000:03}Z",
+            "UnsubscribeURL": unsubscribe_url,
+            "MessageAttributes": {
+                name: {
+                    "Type": each.data_type,
+                    "Value": (b64encode(each.value) if each.is_binary else each.value).decode(),
+                }
+                for name, each in self.attributes.items()
+            },
+        }
+        encoded = msgspec.json.encode({name: value for name, value in fields.items() if value})
+        # JSON allows these two characters, but an SQS body does not.
+        return encoded.replace("\ufffe".encode(), rb"\ufffe").replace("\uffff".encode(), rb"\uffff")
+
+
+def notification_of(content: Content, topic: str, topic_attributes: Mapping[str, str]) -> Notification:
+    """Raises AwsError."""
+    if content.subject is not None and not SUBJECT.fullmatch(content.subject):
+        raise invalid("Subject Reason: it must be 1 to 100 characters, without control characters")
+    text = _text(content)
+    if not text:
+        raise invalid("Empty message")
+    attributes = {name: checked_attribute(name, value, SNS) for name, value in content.message_attributes.items()}
+    group_id, dedup_id = content.message_group_id, content.message_deduplication_id
+    for name, value in (("MessageGroupId", group_id), ("MessageDeduplicationId", dedup_id)):
+        if value is not None and not ORDERING_ID.fullmatch(value):
+            raise invalid(f"{name} Reason: {value:.130} is not 1 to 128 ASCII letters, digits and punctuation")
+    if not topic.endswith(FIFO_SUFFIX):
+        if dedup_id is not None:
+            raise invalid(
+                "MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is "
+                "not valid for this topic type"
+            )
+    elif group_id is None:
+        raise missing_group()
+    elif dedup_id is None:
+        if topic_attributes.get("ContentBasedDeduplication") != "true":
+            raise invalid(
+                "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided "
+                "explicitly"
+            )
+        dedup_id = sha256(content.message.encode()).hexdigest()
+    return Notification(text, content.subject, attributes, group_id, dedup_id)
+
+
+def missing_group() -> AwsError:
+    return invalid("The MessageGroupId parameter is required for FIFO topics")
+
+
+def _text(content: Content) -> str:
+    if not content.message_structure:
+        return content.message
+    if content.message_structure != "json":
+        raise invalid(f"MessageStructure Reason: it must be json, not {content.message_structure:.100}")
+    by_protocol = json_object(content.message)
+    if by_protocol is None:
+        raise invalid("Message Structure - JSON message body failed to parse")
+    texts = {protocol: text for protocol, text in by_protocol.items() if isinstance(text, str)}
+    if "default" not in texts:
+        raise invalid("Message Structure - No default entry in JSON message body")
+    return texts.get("sqs", texts["default"])

@@ -1,0 +1,162 @@
+"""Publish and PublishBatch. A message is acknowledged once every matching queue has stored its copy."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import NamedTuple
+from urllib.parse import quote
+
+import msgspec
+
+from gateways.sqs import fifo
+from gateways.sqs.batches import batch_result, check_entry_ids, single_result
+from gateways.sqs.errors import SNS, AwsError
+from gateways.sqs.message import Message, headers_of
+from gateways.sqs.pending import when_done
+from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
+from gateways.sqs.request import Context, Handlers, Request, Result
+from gateways.sqs.sns.filter_policy import compile_policy
+from gateways.sqs.sns.notification import Content, Notification, missing_group, notification_of
+from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
+from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
+from node.broker.access.fanouts import Subscriber
+from plait.wire import delivery
+from plait.wire.builder import Headers
+from plait.wire.errors import NotFound, PlaitError
+from replication.runtime.actor import Promise, rejected
+
+MESSAGE_BYTES_DEFAULT = 256 << 10
+SEQUENCE_NUMBERS_PER_MS = 100_000
+
+
+class Publish(Content, kw_only=True):
+    topic_arn: str = ""
+    target_arn: str = ""
+    phone_number: str = ""
+
+
+class Entry(Content, kw_only=True):
+    id: str
+
+
+class PublishBatch(TopicParams):
+    publish_batch_request_entries: list[Entry] = msgspec.field(default_factory=list)
+
+
+class Topic(NamedTuple):
+    name: str
+    attributes: Mapping[str, str]
+    subscribers: list[Subscriber]
+
+    @property
+    def max_message_bytes(self) -> int:
+        return int(self.attributes.get("MaximumMessageSize", MESSAGE_BYTES_DEFAULT))
+
+
+class Sequence:
+    """Rising sequence numbers for FIFO topics. A topic has no log, so they follow this node's clock."""
+
+    def __init__(self, context: Context) -> None:
+        self._clock = context.env.clock
+        self._last = 0
+
+    def next(self) -> str:
+        self._last = max(self._last + 1, self._clock.wall_ms() * SEQUENCE_NUMBERS_PER_MS)
+        return fifo.sequence_number(self._last)
+
+
+async def publish(request: Request, params: Publish) -> Result:
+    if params.phone_number:
+        raise invalid("PhoneNumber Reason: SMS is not supported; publish to a topic")
+    if not (params.topic_arn or params.target_arn):
+        raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
+    topic = await _topic(request, params.topic_arn or params.target_arn)
+    if params.size_bytes > topic.max_message_bytes:
+        raise invalid(f"Message too long: {params.size_bytes} bytes, of at most {topic.max_message_bytes}")
+    return single_result(await _send_all(request, topic, [params]))
+
+
+async def publish_batch(request: Request, params: PublishBatch) -> Result:
+    topic, entries = await _topic(request, params.topic_arn), params.publish_batch_request_entries
+    ids = [entry.id for entry in entries]
+    check_entry_ids(request, ids)
+    size_bytes = sum(entry.size_bytes for entry in entries)
+    if size_bytes > topic.max_message_bytes:
+        message = f"The batch has {size_bytes} bytes; all messages together may have {topic.max_message_bytes}."
+        raise AwsError("BatchRequestTooLong", message)
+    if topic.name.endswith(FIFO_SUFFIX) and any(entry.message_group_id is None for entry in entries):
+        raise missing_group()
+    return batch_result(request, ids, await _send_all(request, topic, [*entries]))
+
+
+async def _topic(request: Request, arn: str) -> Topic:
+    name, fanouts = topic_name(arn), request.broker.fanouts
+    try:
+        attributes = fanouts.attributes(name)
+    except NotFound:  # this node may not have heard of it yet
+        _, attributes = await find_topic(request, arn)
+    return Topic(name, attributes, fanouts.subscribers(name))
+
+
+async def _send_all(request: Request, topic: Topic, contents: list[Content]) -> list[Result | Exception]:
+    """Publish the valid messages in order, and return the outcome of each."""
+    sent: list[tuple[Result, Promise[int]]] = msgspec.field(default_factory=list)
+    for content in contents:
+        try:
+            sent.append(_send(request, topic, notification_of(content, topic.name, topic.attributes)))
+        except (AwsError, PlaitError) as error:
+            sent.append(({}, rejected(error)))
+    await when_done([stored for _, stored in sent], dict).wait()
+    return [stored.error or result for result, stored in sent]
+
+
+def _send(request: Request, topic: Topic, notification: Notification) -> tuple[Result, Promise[int]]:
+    notification.message_id, notification.time_ms = request.context.new_id(), request.env.clock.wall_ms()
+    result = {"MessageId": notification.message_id}
+    if notification.dedup_id:
+        result["SequenceNumber"] = notification.sequence_number = request.context.state(Sequence).next()
+    copies = [
+        _copy(request, topic, notification, each) for each in topic.subscribers if _accepts(each, notification)
+    ]
+    return result, request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
+
+
+def _accepts(subscriber: Subscriber, notification: Notification) -> bool:
+    policy = compile_policy(subscriber.attributes.get(FILTER, ""), True)
+    if policy is None:
+        return True
+    reads_body = subscriber.attributes.get(SCOPE) == BODY_SCOPE
+    return policy.matches(notification.body_document if reads_body else notification.attributes_document)
+
+
+def _copy(
+    request: Request, topic: Topic, notification: Notification, subscriber: Subscriber
+) -> tuple[Subscriber, bytes, Headers]:
+    message = Message(notification.message_id, notification.body, notification.attributes, request.principal.user)
+    message.group_id, message.dedup_id = notification.group_id or "", notification.dedup_id or ""
+    if subscriber.attributes.get(RAW) == "false":
+        arn = quote(subscription_arn(request, topic.name, subscriber.name), safe=":")
+        unsubscribe_url = f"{request.endpoint}/?Action=Unsubscribe&SubscriptionArn={arn}"
+        message.body = notification.envelope(request.arn(SNS, topic.name), unsubscribe_url)
+        message.attributes = {}
+    headers = headers_of(message)
+    if message.dedup_id:
+        headers += _fifo_headers(topic, subscriber, message)
+    return subscriber, message.body, headers
+
+
+def _fifo_headers(topic: Topic, subscriber: Subscriber, message: Message) -> list[tuple[str, bytes]]:
+    """Each queue deduplicates for the topic, so a retry after a partial failure stores only the missing copies."""
+    if subscriber.name.endswith(FIFO_SUFFIX):
+        stored = getattr(subscriber.topic.settings, "attributes", None) or {}
+        queue = {
+            "FifoQueue": "true",
+            "DeduplicationScope": stored.get(ATTRIBUTE_PREFIX + "DeduplicationScope", ""),
+        }
+        return fifo.ordering_headers(queue, message.body, message.group_id, message.dedup_id, None)
+    group = message.group_id if topic.attributes.get("FifoThroughputScope") == "MessageGroup" else ""
+    return [(delivery.DEDUP, sha256(f"{topic.name} {group} {message.dedup_id}".encode()).hexdigest().encode())]
+
+
+HANDLERS: Handlers = {"Publish": publish, "PublishBatch": publish_batch}

@@ -1,0 +1,185 @@
+"""Actions that subscribe queues to topics, and list, configure and remove subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+import msgspec
+
+from gateways.sqs.addresses import ACCOUNT, arn_resource
+from gateways.sqs.errors import SNS, SQS, AwsError
+from gateways.sqs.queue import FIFO_SUFFIX
+from gateways.sqs.request import Handlers, Params, Request, Result
+from gateways.sqs.sns.filter_policy import PolicyInvalid, compile_policy
+from gateways.sqs.sns.resources import (
+    TopicParams,
+    boolean,
+    find_topic,
+    invalid,
+    json_object,
+    one_of,
+    page,
+    policy,
+    subscription_arn,
+    subscription_id,
+)
+from node.broker.exchanges import BindingInfo
+from plait.wire.errors import LimitReached, NotFound
+
+RAW = "RawMessageDelivery"
+"""Always stored by Subscribe. A binding that another protocol made lacks it, and gets raw messages."""
+FILTER = "FilterPolicy"
+SCOPE = "FilterPolicyScope"
+BODY_SCOPE, ATTRIBUTES_SCOPE = "MessageBody", "MessageAttributes"
+
+
+class Subscribe(TopicParams):
+    protocol: str
+    endpoint: str = ""
+    attributes: dict[str, str] = msgspec.field(default_factory=dict)
+
+
+class SubscriptionParams(Params):
+    subscription_arn: str
+
+
+class SetSubscriptionAttributes(SubscriptionParams):
+    attribute_name: str
+    attribute_value: str = ""
+
+
+class ListSubscriptions(Params):
+    next_token: str = ""
+
+
+class ListSubscriptionsByTopic(TopicParams):
+    next_token: str = ""
+
+
+async def subscribe(request: Request, params: Subscribe) -> Result:
+    topic, _ = await find_topic(request, params.topic_arn)
+    if params.protocol != SQS:
+        raise invalid(f"Protocol Reason: {params.protocol:.100} is not supported; subscribe a queue with sqs")
+    queue = arn_resource(params.endpoint, SQS)
+    if queue is None or request.broker.topology.topic(queue) is None:
+        raise invalid("SQS endpoint ARN")
+    if queue.endswith(FIFO_SUFFIX) and not topic.endswith(FIFO_SUFFIX):
+        raise invalid(
+            "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
+        )
+    given = _checked(params.attributes, {})
+    try:
+        await request.broker.fanouts.configure(topic, {RAW: "false"} | given, queue=queue, create=True).wait()
+    except LimitReached as error:
+        raise AwsError("SubscriptionLimitExceeded", error.message) from None
+    current = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE, **request.broker.fanouts.bindings(topic).get(queue, {})}
+    if not all(_is_same(current.get(name), value) for name, value in given.items()):
+        raise invalid("Attributes Reason: Subscription already exists with different attributes")
+    return {"SubscriptionArn": subscription_arn(request, topic, queue)}
+
+
+async def unsubscribe(request: Request, params: SubscriptionParams) -> Result:
+    if found := await _lookup(request, params):
+        await request.broker.exchanges.unbind(BindingInfo(found[0], found[1])).wait()
+    return {}
+
+
+async def list_subscriptions(request: Request, params: ListSubscriptions) -> Result:
+    await request.broker.topology.refresh().wait()
+    return _listing(request, request.broker.fanouts.names(), params.next_token)
+
+
+async def list_subscriptions_by_topic(request: Request, params: ListSubscriptionsByTopic) -> Result:
+    topic, _ = await find_topic(request, params.topic_arn)
+    return _listing(request, [topic], params.next_token)
+
+
+async def get_subscription_attributes(request: Request, params: SubscriptionParams) -> Result:
+    topic, queue, stored = await _find(request, params)
+    attributes = {"PendingConfirmation": "false", "ConfirmationWasAuthenticated": "true", RAW: "true"}
+    if FILTER in stored:
+        attributes[SCOPE] = ATTRIBUTES_SCOPE
+    return {"Attributes": {**_summary(request, topic, queue), **attributes, **stored}}
+
+
+async def set_subscription_attributes(request: Request, params: SetSubscriptionAttributes) -> Result:
+    topic, queue, stored = await _find(request, params)
+    changes = _checked({params.attribute_name: params.attribute_value}, stored)
+    await request.broker.fanouts.configure(topic, changes, queue=queue).wait()
+    return {}
+
+
+def _checked(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, str | None]:
+    """Return attributes as they are stored. None removes one."""
+    changes: dict[str, str | None] = {}
+    for name, value in given.items():
+        if name == RAW:
+            changes[name] = boolean(name, value)
+        elif name == SCOPE:
+            changes[name] = one_of(name, value, ATTRIBUTES_SCOPE, BODY_SCOPE)
+        elif name in ("DeliveryPolicy", "RedrivePolicy"):
+            changes[name] = policy(name, value) or None
+        elif name != FILTER:
+            raise invalid(f"AttributeName Reason: {name:.100} is not supported, or cannot be changed")
+    merged = {**current, **given}
+    try:
+        compiled = compile_policy(merged.get(FILTER, ""), merged.get(SCOPE) == BODY_SCOPE)
+    except PolicyInvalid as error:
+        raise invalid(f"{FILTER}: {error}") from None
+    if FILTER in given:
+        changes[FILTER] = None if compiled is None else given[FILTER]
+    return changes
+
+
+def _is_same(current: str | None, given: str | None) -> bool:
+    """Policies that differ only in spacing or key order are the same."""
+    return (json_object(current or "") or current) == (json_object(given or "") or given)
+
+
+async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, str, Mapping[str, str]] | None:
+    """Return a subscription's topic, queue and stored attributes."""
+    resource = arn_resource(params.subscription_arn, SNS)
+    if resource is None:
+        raise invalid(f"SubscriptionArn Reason: {params.subscription_arn:.300} is not the ARN of a subscription")
+    topic, _, wanted = resource.rpartition(":")
+    await request.broker.topology.refresh().wait()
+    with suppress(NotFound):
+        for queue, attributes in request.broker.fanouts.bindings(topic).items():
+            if subscription_id(topic, queue) == wanted:
+                return topic, queue, attributes
+    return None
+
+
+async def _find(request: Request, params: SubscriptionParams) -> tuple[str, str, Mapping[str, str]]:
+    found = await _lookup(request, params)
+    if found is None:
+        raise AwsError("NotFound", "Subscription does not exist")
+    return found
+
+
+def _listing(request: Request, topics: list[str], token: str) -> Result:
+    pairs, more = page(
+        [(topic, queue) for topic in topics for queue in request.broker.fanouts.bindings(topic)], token
+    )
+    return {"Subscriptions": [_summary(request, topic, queue) for topic, queue in pairs], **more}
+
+
+def _summary(request: Request, topic: str, queue: str) -> dict[str, str]:
+    return {
+        "SubscriptionArn": subscription_arn(request, topic, queue),
+        "Owner": ACCOUNT,
+        "Protocol": SQS,
+        "Endpoint": request.arn(SQS, queue),
+        "TopicArn": request.arn(SNS, topic),
+    }
+
+
+HANDLERS: Handlers = {
+    "Subscribe": subscribe,
+    "Unsubscribe": unsubscribe,
+    "ListSubscriptions": list_subscriptions,
+    "ListSubscriptionsByTopic": list_subscriptions_by_topic,
+    "GetSubscriptionAttributes": get_subscription_attributes,
+    "SetSubscriptionAttributes": set_subscription_attributes,
+}

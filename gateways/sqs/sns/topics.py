@@ -1,0 +1,177 @@
+"""Actions that create, list, configure and delete topics."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from gateways.sqs.addresses import ACCOUNT
+from gateways.sqs.errors import SNS, AwsError
+from gateways.sqs.queue import FIFO_SUFFIX
+from gateways.sqs.request import Handlers, Params, Request, Result
+from gateways.sqs.sns.resources import (
+    TopicParams,
+    boolean,
+    find_topic,
+    invalid,
+    one_of,
+    page,
+    policy,
+    topic_name,
+)
+from gateways.sqs.sns.tags import TAG_PREFIX, Tag, tag_attributes
+from plait.wire.errors import LimitReached, NotFound
+
+NAME = re.compile(r"[\w-]{1,255}|[\w-]{1,250}\.fifo", re.ASCII)
+NAME_RULE = (
+    "must be made up of only uppercase and lowercase ASCII letters, numbers, underscores, and hyphens, and must "
+    "be between 1 and 255 characters long."
+)
+MESSAGE_SIZES = range(1_024, (1 << 20) + 1)
+STORED_ONLY = re.compile(
+    "DisplayName|KmsMasterKeyId|SignatureVersion|TracingConfig|(HTTP|SQS|Lambda|Firehose|Application)"
+    "(SuccessFeedbackRoleArn|SuccessFeedbackSampleRate|FailureFeedbackRoleArn)"
+)
+"""Attributes that have no effect. Tools such as Terraform set them and expect to read them back."""
+OWNER_ACTIONS = (
+    "GetTopicAttributes",
+    "SetTopicAttributes",
+    "AddPermission",
+    "RemovePermission",
+    "DeleteTopic",
+    "Subscribe",
+    "ListSubscriptionsByTopic",
+    "Publish",
+)
+
+
+class CreateTopic(Params):
+    name: str
+    attributes: dict[str, str] = msgspec.field(default_factory=dict)
+    tags: list[Tag] = msgspec.field(default_factory=list)
+    data_protection_policy: str = ""
+
+
+class ListTopics(Params):
+    next_token: str = ""
+
+
+class SetTopicAttributes(TopicParams):
+    attribute_name: str
+    attribute_value: str = ""
+
+
+async def create_topic(request: Request, params: CreateTopic) -> Result:
+    name, given = params.name, dict(params.attributes)
+    is_fifo = boolean("FifoTopic", given.pop("FifoTopic", "false")) == "true"
+    if not NAME.fullmatch(name) or is_fifo != name.endswith(FIFO_SUFFIX):
+        subject = "Fifo Topic names must end with .fifo and" if is_fifo else "Topic names"
+        raise AwsError("InvalidParameter", f"{subject} {NAME_RULE}")
+    if params.data_protection_policy:
+        raise invalid("DataProtectionPolicy Reason: data protection policies are not supported")
+    attributes = {key: _checked(name, key, value) for key, value in given.items()}
+    tags = tag_attributes(params.tags, {})
+    try:
+        await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
+    except LimitReached as error:
+        raise AwsError("TopicLimitExceeded", error.message) from None
+    current = _attributes(request, name)
+    if any((current.get(key) or None) != value for key, value in attributes.items()):
+        raise invalid("Attributes Reason: Topic already exists with different attributes")
+    if not tags.items() <= request.broker.fanouts.attributes(name).items():
+        raise invalid("Tags Reason: Topic already exists with different tags")
+    return {"TopicArn": request.arn(SNS, name)}
+
+
+async def delete_topic(request: Request, params: TopicParams) -> Result:
+    name = topic_name(params.topic_arn)
+    await request.broker.topology.refresh().wait()
+    try:
+        request.broker.fanouts.attributes(name)
+    except NotFound:  # an exchange of another type is not a topic, and stays
+        return {}
+    await request.broker.exchanges.delete(name).wait()
+    return {}
+
+
+async def list_topics(request: Request, params: ListTopics) -> Result:
+    await request.broker.topology.refresh().wait()
+    names, more = page(request.broker.fanouts.names(), params.next_token)
+    return {"Topics": [{"TopicArn": request.arn(SNS, name)} for name in names], **more}
+
+
+async def get_topic_attributes(request: Request, params: TopicParams) -> Result:
+    name, _ = await find_topic(request, params.topic_arn)
+    return {"Attributes": _attributes(request, name)}
+
+
+async def set_topic_attributes(request: Request, params: SetTopicAttributes) -> Result:
+    name, _ = await find_topic(request, params.topic_arn)
+    value = _checked(name, params.attribute_name, params.attribute_value)
+    await request.broker.fanouts.configure(name, {params.attribute_name: value}).wait()
+    return {}
+
+
+def _checked(topic: str, name: str, value: str) -> str | None:
+    """Return an attribute's value as it is stored, or None to remove it."""
+    if name in ("ContentBasedDeduplication", "FifoThroughputScope") and not topic.endswith(FIFO_SUFFIX):
+        if name == "ContentBasedDeduplication" and boolean(name, value) == "false":
+            return None
+        raise invalid(f"Attributes Reason: {name} can only be set for FIFO topics")
+    if name == "ContentBasedDeduplication":
+        return boolean(name, value)
+    if name == "FifoThroughputScope":
+        return one_of(name, value, "Topic", "MessageGroup")
+    if name == "MaximumMessageSize":
+        if not (re.fullmatch("[0-9]{1,7}", value) and int(value) in MESSAGE_SIZES):
+            raise invalid(
+                f"Attributes Reason: {name} is {value:.20}, not {MESSAGE_SIZES[0]} to {MESSAGE_SIZES[-1]}"
+            )
+        return value
+    if name in ("Policy", "DeliveryPolicy"):
+        return policy(name, value) or None
+    if not STORED_ONLY.fullmatch(name):
+        raise invalid(f"AttributeName Reason: {name:.100} is not supported, or cannot be changed")
+    return value or None
+
+
+def _attributes(request: Request, name: str) -> dict[str, str]:
+    arn, fanouts = request.arn(SNS, name), request.broker.fanouts
+    attributes = {
+        "TopicArn": arn,
+        "Owner": ACCOUNT,
+        "DisplayName": "",
+        "Policy": _default_policy(arn),
+        "SubscriptionsConfirmed": str(len(fanouts.bindings(name))),
+        "SubscriptionsPending": "0",
+        "SubscriptionsDeleted": "0",
+    }
+    if name.endswith(FIFO_SUFFIX):
+        attributes |= {"FifoTopic": "true", "ContentBasedDeduplication": "false"}
+    return attributes | {
+        key: value for key, value in fanouts.attributes(name).items() if not key.startswith(TAG_PREFIX)
+    }
+
+
+def _default_policy(arn: str) -> str:
+    """Terraform parses every topic's policy. Plait's own permissions decide access."""
+    statement = {
+        "Sid": "__default_statement_ID",
+        "Effect": "Allow",
+        "Principal": {"AWS": "*"},
+        "Action": [f"SNS:{action}" for action in OWNER_ACTIONS],
+        "Resource": arn,
+        "Condition": {"StringEquals": {"AWS:SourceOwner": ACCOUNT}},
+    }
+    document = {"Version": "2008-10-17", "Id": "__default_policy_ID", "Statement": [statement]}
+    return msgspec.json.encode(document).decode()
+
+
+HANDLERS: Handlers = {
+    "CreateTopic": create_topic,
+    "DeleteTopic": delete_topic,
+    "ListTopics": list_topics,
+    "GetTopicAttributes": get_topic_attributes,
+    "SetTopicAttributes": set_topic_attributes,
+}

@@ -1,0 +1,168 @@
+"""SNS topics that fan out to SQS queues, through boto3."""
+
+import json
+from contextlib import closing
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from botocore.exceptions import ClientError
+
+FIFO = {"FifoTopic": "true", "ContentBasedDeduplication": "true"}
+
+
+def subscribed(sns, sqs, topic, name, **attributes):
+    """Create a queue and subscribe it. Return its URL and the subscription's ARN."""
+    url = sqs.create_queue(QueueName=name, Attributes={"FifoQueue": "true"} if ".fifo" in name else {})["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    return url, sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes=attributes)[
+        "SubscriptionArn"
+    ]
+
+
+def received(sqs, url):
+    """A publish returns after its copies are stored, so there is no need to wait."""
+    options = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"], "AttributeNames": ["All"]}
+    return sqs.receive_message(QueueUrl=url, **options).get("Messages", [])
+
+
+def bodies(sqs, url):
+    return [message["Body"] for message in received(sqs, url)]
+
+
+def code(call, **params):
+    with pytest.raises(ClientError) as caught:
+        call(**params)
+    return caught.value.response["Error"]["Code"]
+
+
+def text(value):
+    return {"DataType": "String", "StringValue": value}
+
+
+def test_envelope_and_raw_delivery(sns, sqs, name):
+    topic = sns.create_topic(Name=name)["TopicArn"]
+    wrapped, _ = subscribed(sns, sqs, topic, name)
+    raw, raw_arn = subscribed(sns, sqs, topic, f"{name}-raw", RawMessageDelivery="true")
+    attributes = {"a": text("é"), "b": {"DataType": "Binary", "BinaryValue": b"\0"}}
+    sent = sns.publish(TopicArn=topic, Message="<hé>\r\n", Subject="Hi", MessageAttributes=attributes)
+
+    [message] = received(sqs, raw)
+    assert (message["Body"], message["MessageAttributes"]) == ("<hé>\r\n", attributes)
+    [message] = received(sqs, wrapped)
+    assert "MessageAttributes" not in message
+    envelope = json.loads(message["Body"])
+    assert envelope.pop("Timestamp").endswith("Z")
+    build_opener(ProxyHandler({})).open(envelope.pop("UnsubscribeURL"), timeout=10).close()
+    assert envelope == {
+        "Type": "Notification",
+        "MessageId": sent["MessageId"],
+        "TopicArn": topic,
+        "Subject": "Hi",
+        "Message": "<hé>\r\n",
+        "MessageAttributes": {"a": {"Type": "String", "Value": "é"}, "b": {"Type": "Binary", "Value": "AA=="}},
+    }
+    listed = sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
+    assert [each["SubscriptionArn"] for each in listed] == [raw_arn]
+
+    sns.publish(TopicArn=topic, MessageStructure="json", Message='{"default": "d", "sqs": "s"}')
+    assert (bodies(sqs, raw), bodies(sqs, wrapped)) == (["s"], [])
+
+
+def test_filter_policies_and_batches(sns, sqs, name):
+    topic = sns.create_topic(Name=name)["TopicArn"]
+    red, arn = subscribed(sns, sqs, topic, name, RawMessageDelivery="true", FilterPolicy='{"colour": ["red"]}')
+    on_body = {"FilterPolicyScope": "MessageBody", "FilterPolicy": '{"a": {"n": [{"numeric": [">", 5]}]}}'}
+    large, _ = subscribed(sns, sqs, topic, f"{name}-2", RawMessageDelivery="true", **on_body)
+    entries = [
+        {"Id": "red", "Message": "not JSON", "MessageAttributes": {"colour": text("red")}},
+        {"Id": "large", "Message": '{"a": {"n": 6}}', "MessageAttributes": {"colour": text("blue")}},
+        {"Id": "neither", "Message": '{"a": {"n": 5}}'},
+        {"Id": "empty", "Message": ""},
+    ]
+    result = sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)
+    assert [each["Id"] for each in result["Successful"]] == ["red", "large", "neither"]
+    assert [(each["Id"], each["Code"]) for each in result["Failed"]] == [("empty", "InvalidParameter")]
+    assert (bodies(sqs, red), bodies(sqs, large)) == (["not JSON"], ['{"a": {"n": 6}}'])
+
+    change = {"SubscriptionArn": arn, "AttributeName": "FilterPolicy"}
+    assert (
+        code(sns.set_subscription_attributes, **change, AttributeValue='{"a": {"b": [1]}}') == "InvalidParameter"
+    )
+    sns.set_subscription_attributes(**change, AttributeValue="{}")
+    assert "FilterPolicy" not in sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]
+    sns.publish(TopicArn=topic, Message="any")
+    assert bodies(sqs, red) == ["any"]
+
+
+def test_fifo_topic_orders_and_deduplicates(sns, sqs, name):
+    topic = sns.create_topic(Name=f"{name}.fifo", Attributes=FIFO)["TopicArn"]
+    ordered, _ = subscribed(sns, sqs, topic, f"{name}.fifo")
+    standard, _ = subscribed(sns, sqs, topic, name, RawMessageDelivery="true")
+    numbers = [sns.publish(TopicArn=topic, Message=each, MessageGroupId="g")["SequenceNumber"] for each in "abac"]
+    assert numbers == sorted(set(numbers))
+    messages = received(sqs, ordered)
+    assert [json.loads(each["Body"])["Message"] for each in messages] == ["a", "b", "c"]
+    assert {each["Attributes"]["MessageGroupId"] for each in messages} == {"g"}
+    assert bodies(sqs, standard) == ["a", "b", "c"]
+    assert code(sns.publish, TopicArn=topic, Message="no group") == "InvalidParameter"
+
+
+def test_topic_lifecycle_and_tags(sns, sqs, name):
+    topic = sns.create_topic(Name=name, Tags=[{"Key": "a", "Value": "1"}])["TopicArn"]
+    sns.set_topic_attributes(TopicArn=topic, AttributeName="DisplayName", AttributeValue="Orders")
+    assert sns.create_topic(Name=name)["TopicArn"] == topic
+    assert code(sns.create_topic, Name=name, Attributes={"DisplayName": "Other"}) == "InvalidParameter"
+    assert {"TopicArn": topic} in sns.list_topics()["Topics"]
+    sns.tag_resource(ResourceArn=topic, Tags=[{"Key": "b", "Value": ""}])
+    sns.untag_resource(ResourceArn=topic, TagKeys=["a"])
+    assert sns.list_tags_for_resource(ResourceArn=topic)["Tags"] == [{"Key": "b", "Value": ""}]
+
+    url, arn = subscribed(sns, sqs, topic, name)
+    assert subscribed(sns, sqs, topic, name) == (url, arn)
+    attributes = sns.get_topic_attributes(TopicArn=topic)["Attributes"]
+    assert (attributes["DisplayName"], attributes["SubscriptionsConfirmed"]) == ("Orders", "1")
+    sqs.delete_queue(QueueUrl=url)
+    assert code(sns.get_subscription_attributes, SubscriptionArn=arn) == "NotFound"
+
+    sns.delete_topic(TopicArn=topic)
+    sns.delete_topic(TopicArn=topic)
+    assert code(sns.publish, TopicArn=topic, Message="m") == "NotFound"
+    sns.create_topic(Name=name)
+    assert sns.list_tags_for_resource(ResourceArn=topic)["Tags"] == []
+
+
+def test_invalid_requests_change_nothing(sns, sqs, name):
+    topic = sns.create_topic(Name=name)["TopicArn"]
+    url, _ = subscribed(sns, sqs, topic, name)
+    arn = topic.replace(":sns:", ":sqs:")
+    sqs.create_queue(QueueName=f"{name}.fifo", Attributes={"FifoQueue": "true"})
+    for call, params in [
+        (sns.subscribe, {"Protocol": "email", "Endpoint": "kim@example.com"}),
+        (sns.subscribe, {"Protocol": "sqs", "Endpoint": f"{arn}-missing"}),
+        (sns.subscribe, {"Protocol": "sqs", "Endpoint": f"{arn}.fifo"}),
+        (sns.subscribe, {"Protocol": "sqs", "Endpoint": arn, "Attributes": {"RawMessageDelivery": "true"}}),
+        (sns.set_topic_attributes, {"AttributeName": "ArchivePolicy", "AttributeValue": "{}"}),
+        (sns.publish, {"Message": "x" * 262_145}),
+        (sns.publish, {"Message": "m", "MessageDeduplicationId": "d"}),
+        (sns.publish, {"Message": "{}", "MessageStructure": "json"}),
+        (sns.publish, {"Message": "m", "MessageAttributes": {"n": {"DataType": "Number", "StringValue": "x"}}}),
+    ]:
+        assert code(call, TopicArn=topic, **params) == "InvalidParameter", params
+    assert len(sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]) == 1
+    assert bodies(sqs, url) == []
+
+
+@pytest.mark.verify
+def test_subscriptions_and_messages_survive_a_leader_kill(cluster, name):
+    first = cluster.nodes[0]
+    with closing(first.client("sns")) as sns, closing(first.client("sqs")) as sqs:
+        topic = sns.create_topic(Name=name)["TopicArn"]
+        url, _ = subscribed(sns, sqs, topic, name, RawMessageDelivery="true", FilterPolicy='{"a": ["1"]}')
+        sns.publish(TopicArn=topic, Message="before", MessageAttributes={"a": text("1")})
+    leader = cluster.leader(name)
+    leader.kill()
+    other = next(node for node in cluster.nodes if node is not leader)
+    with closing(other.client("sns", retries=None)) as sns, closing(other.client("sqs", retries=None)) as sqs:
+        sns.publish(TopicArn=topic, Message="filtered")
+        sns.publish(TopicArn=topic, Message="after", MessageAttributes={"a": text("1")})
+        assert set(bodies(sqs, url)) == {"before", "after"}
