@@ -1,9 +1,100 @@
-"""The JSON and Query protocols on a real broker."""
+"""HTTP and the JSON and Query protocols on a real broker."""
+
+import hashlib
+import re
+import signal
+from contextlib import closing
+from http.client import HTTPConnection
+from urllib.parse import urlencode, urlsplit
+from urllib.request import urlopen
+from xml.etree import ElementTree
 
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.integration.amqp.broker import wait_until
+from tests.integration.secured import Authority
+from tests.integration.sqs.broker import running_broker
 
-def test_unsupported_action_is_refused(sns):
+
+@pytest.fixture
+def connection(broker):
+    with closing(HTTPConnection(*broker.address, timeout=30)) as connection:
+        yield connection
+
+
+def query(connection, path="/", **form):
+    connection.request("POST", path, urlencode(form), {"Content-Type": "application/x-www-form-urlencoded"})
+    return ElementTree.fromstring(connection.getresponse().read())
+
+
+def metric(broker, series):
+    with urlopen(f"http://{broker.ready['http']}/metrics") as page:
+        match = re.search(re.escape(series) + r" (\d+)", page.read().decode())
+    return int(match[1]) if match else 0
+
+
+def start_long_poll(broker, connection, name):
+    series = 'sqs_requests_total{service="sqs",action="ReceiveMessage"}'
+    before = metric(broker, series)
+    connection.request("GET", f"/{name}?Action=ReceiveMessage&WaitTimeSeconds=20")
+    wait_until(lambda: metric(broker, series) > before)
+
+
+def test_query_round_trip_on_one_connection(connection, sqs, name):
+    body, attribute = "<a>&\r\né", {"Attribute.1.Name": "VisibilityTimeout", "Attribute.1.Value": "0"}
+    url = query(connection, Action="CreateQueue", QueueName=name, **attribute).findtext(".//{*}QueueUrl")
+    socket = connection.sock
+    query(connection, urlsplit(url).path, Action="SendMessage", MessageBody=body)
+    received = query(connection, Action="ReceiveMessage", QueueUrl=url)
+    assert received.findtext(".//{*}Message/{*}Body") == body
+    assert received.findtext(".//{*}MD5OfBody") == hashlib.md5(body.encode()).hexdigest()
+    assert sqs.receive_message(QueueUrl=url, WaitTimeSeconds=10)["Messages"][0]["Body"] == body
+    assert connection.sock is socket
+
+
+def test_largest_message_fits_when_every_byte_is_escaped(connection, sqs, name):
+    sqs.create_queue(QueueName=name)
+    chunks = [b'{"QueueUrl": "%s", "MessageBody": "' % name.encode(), b"\\u003c" * (1 << 20), b'"}']
+    connection.request("POST", "/", iter(chunks), {"X-Amz-Target": "AmazonSQS.SendMessage"})
+    assert hashlib.md5(b"<" * (1 << 20)).hexdigest() in connection.getresponse().read().decode()
+
+
+def test_oversized_request_gets_an_error_that_the_sdk_can_read(sqs, name):
+    with pytest.raises(ClientError, match="larger than 7340032 bytes"):
+        sqs.send_message(QueueUrl=name, MessageBody="a" * (8 << 20))
+
+
+def test_unsupported_action_is_refused_and_counted(broker, sns):
     with pytest.raises(ClientError, match=r"InvalidAction.*ListPlatformApplications"):
         sns.list_platform_applications()
+    assert metric(broker, 'sqs_errors_total{code="InvalidAction"}') > 0
+
+
+def test_presigned_url(sns, name):
+    with urlopen(sns.generate_presigned_url("create_topic", {"Name": name}, HttpMethod="GET")) as response:
+        assert f"arn:aws:sns:us-east-1:123456789012:{name}" in response.read().decode()
+
+
+def test_tls(tmp_path, name):
+    authority = Authority(tmp_path, "ca")
+    file = authority.issue("node")
+    with running_broker(tmp_path, "--tls-cert", file, "--tls-key", file) as node:
+        endpoint = node.endpoint.replace("http:", "https:")
+        with closing(node.client(endpoint_url=endpoint, verify=authority.file)) as sqs:
+            assert sqs.create_queue(QueueName=name)["QueueUrl"] == f"{endpoint}/123456789012/{name}"
+        with closing(node.client()) as sqs, pytest.raises(ClientError, match="requires TLS"):
+            sqs.list_queues()
+
+
+def test_shutdown_ends_long_polls_with_a_retriable_error(tmp_path, name):
+    with (
+        running_broker(tmp_path, "--http", "127.0.0.1:0") as node,
+        closing(HTTPConnection(*node.address, timeout=30)) as connection,
+    ):
+        query(connection, Action="CreateQueue", QueueName=name)
+        start_long_poll(node, connection, name)
+        node.process.send_signal(signal.SIGTERM)
+        with connection.getresponse() as response:
+            assert response.status == 503
+        assert node.process.wait(30) == 0
