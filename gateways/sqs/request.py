@@ -32,7 +32,7 @@ _CREDENTIAL_REGION = re.compile(rb"(?:/|%2F)\d{8}(?:/|%2F)([a-z0-9-]{1,32})(?:/|
 _HOST = re.compile(rb"[\w.:\[\]-]{1,260}")
 
 
-class Params(msgspec.Struct, rename="pascal"):
+class Params(msgspec.Struct, rename="pascal", gc=False):
     """The parameters of an action, or a structure within them. Unknown ones are ignored."""
 
 
