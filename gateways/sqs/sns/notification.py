@@ -126,8 +126,8 @@ def notification_of(content: Content, topic: str, topic_attributes: Mapping[str,
     elif dedup_id is None:
         if topic_attributes.get("ContentBasedDeduplication") != "true":
             raise invalid(
-                "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided "
-                "explicitly"
+                "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId "
+                "provided explicitly"
             )
         dedup_id = sha256(content.message.encode()).hexdigest()
     return Notification(text, content.subject, attributes, group_id, dedup_id)

@@ -12,6 +12,7 @@ import msgspec
 from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SNS, AwsError
+from gateways.sqs.failover import through_failover
 from gateways.sqs.message import Message, headers_of
 from gateways.sqs.pending import when_done
 from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
@@ -95,13 +96,13 @@ async def _topic(request: Request, arn: str) -> Topic:
     try:
         attributes = fanouts.attributes(name)
     except NotFound:  # this node may not have heard of it yet
-        _, attributes = await find_topic(request, arn)
+        _, attributes = await through_failover(request, lambda: find_topic(request, arn))
     return Topic(name, attributes, fanouts.subscribers(name))
 
 
 async def _send_all(request: Request, topic: Topic, contents: list[Content]) -> list[Result | Exception]:
     """Publish the valid messages in order, and return the outcome of each."""
-    sent: list[tuple[Result, Promise[int]]] = msgspec.field(default_factory=list)
+    sent: list[tuple[Result, Promise[int]]] = []
     for content in contents:
         try:
             sent.append(_send(request, topic, notification_of(content, topic.name, topic.attributes)))

@@ -9,6 +9,7 @@ import msgspec
 
 from gateways.sqs.addresses import ACCOUNT, arn_resource
 from gateways.sqs.errors import SNS, SQS, AwsError
+from gateways.sqs.failover import retrying
 from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.filter_policy import PolicyInvalid, compile_policy
@@ -176,10 +177,10 @@ def _summary(request: Request, topic: str, queue: str) -> dict[str, str]:
 
 
 HANDLERS: Handlers = {
-    "Subscribe": subscribe,
-    "Unsubscribe": unsubscribe,
-    "ListSubscriptions": list_subscriptions,
-    "ListSubscriptionsByTopic": list_subscriptions_by_topic,
-    "GetSubscriptionAttributes": get_subscription_attributes,
-    "SetSubscriptionAttributes": set_subscription_attributes,
+    "Subscribe": retrying(subscribe),
+    "Unsubscribe": retrying(unsubscribe),
+    "ListSubscriptions": retrying(list_subscriptions),
+    "ListSubscriptionsByTopic": retrying(list_subscriptions_by_topic),
+    "GetSubscriptionAttributes": retrying(get_subscription_attributes),
+    "SetSubscriptionAttributes": retrying(set_subscription_attributes),
 }

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from gateways.sqs.errors import AwsError
+from gateways.sqs.failover import retrying
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.resources import find_topic, invalid
 
@@ -76,7 +77,7 @@ async def _find(request: Request, params: ResourceParams) -> tuple[str, Mapping[
 
 
 HANDLERS: Handlers = {
-    "TagResource": tag_resource,
-    "UntagResource": untag_resource,
-    "ListTagsForResource": list_tags,
+    "TagResource": retrying(tag_resource),
+    "UntagResource": retrying(untag_resource),
+    "ListTagsForResource": retrying(list_tags),
 }

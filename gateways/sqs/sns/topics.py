@@ -8,6 +8,7 @@ import msgspec
 
 from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SNS, AwsError
+from gateways.sqs.failover import retrying
 from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.resources import (
@@ -169,9 +170,9 @@ def _default_policy(arn: str) -> str:
 
 
 HANDLERS: Handlers = {
-    "CreateTopic": create_topic,
-    "DeleteTopic": delete_topic,
-    "ListTopics": list_topics,
-    "GetTopicAttributes": get_topic_attributes,
-    "SetTopicAttributes": set_topic_attributes,
+    "CreateTopic": retrying(create_topic),
+    "DeleteTopic": retrying(delete_topic),
+    "ListTopics": retrying(list_topics),
+    "GetTopicAttributes": retrying(get_topic_attributes),
+    "SetTopicAttributes": retrying(set_topic_attributes),
 }

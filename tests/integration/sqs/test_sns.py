@@ -163,6 +163,7 @@ def test_subscriptions_and_messages_survive_a_leader_kill(cluster, name):
     leader.kill()
     other = next(node for node in cluster.nodes if node is not leader)
     with closing(other.client("sns", retries=None)) as sns, closing(other.client("sqs", retries=None)) as sqs:
+        assert len(sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]) == 1
         sns.publish(TopicArn=topic, Message="filtered")
         sns.publish(TopicArn=topic, Message="after", MessageAttributes={"a": text("1")})
         assert set(bodies(sqs, url)) == {"before", "after"}
