@@ -14,10 +14,11 @@ QUEUE_ARGUMENTS = {"classic": {"x-max-priority": 9}, "quorum": {"x-queue-type": 
 
 
 def create_app(urls: str, queue_type: str, done_file: str) -> Celery:
-    """`queue_type` is a key of QUEUE_ARGUMENTS, or "sqs"."""
+    """`queue_type` is a key of QUEUE_ARGUMENTS, "sqs" or "sqs-blocking"."""
     app = Celery("shop", broker=urls, set_as_current=False)
-    if queue_type == "sqs":
-        app.conf.broker_transport_options = {"is_secure": False, "region": "us-east-1", "visibility_timeout": 15}
+    if queue_type.startswith("sqs"):
+        timing = {"visibility_timeout": 15, "polling_interval": 0.05, "wait_time_seconds": 2}
+        app.conf.broker_transport_options = {"is_secure": False, "region": "us-east-1", **timing}
     else:
         arguments = QUEUE_ARGUMENTS[queue_type]
         app.conf.task_queues = [Queue(QUEUE, Exchange(QUEUE, "topic"), QUEUE, queue_arguments=arguments)]
@@ -50,4 +51,8 @@ if __name__ == "__main__":
 
     options = ["--concurrency=1", "--hostname=worker@test", "--without-mingle", "--loglevel=info"]
     os.environ["C_FORCE_ROOT"] = "1"
+    if sys.argv[2] == "sqs-blocking":  # kombu's asynchronous poller stops for good when a request fails
+        from kombu.transport.SQS import Transport
+
+        Transport.implements = Transport.implements.extend(asynchronous=False)
     create_app(*sys.argv[1:]).worker_main(["worker", *options])

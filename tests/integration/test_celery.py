@@ -15,12 +15,9 @@ import pytest
 import plait.blocking
 from plait.bench.harness.broker_process import BrokerProcess
 from tests.chaos.boxes import free_ports
-from tests.conformance.sources import venv
 from tests.integration import celery_app
 
 TIMEOUT_S = 90
-SQS_WORKER = ("celery[sqs]==5.7.0",)
-"""A worker on SQS also needs pycurl."""
 
 
 class Shop:
@@ -80,11 +77,10 @@ def test_priorities_retries_countdown_results_and_inspect(plait_broker, tmp_path
 
 
 @pytest.mark.verify
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("queue_type", [*celery_app.QUEUE_ARGUMENTS, "sqs"])
+@pytest.mark.parametrize("queue_type", [*celery_app.QUEUE_ARGUMENTS, "sqs-blocking"])
 def test_leader_kills_lose_no_task(tmp_path, monkeypatch, queue_type):
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    protocol, login = ("sqs", "test:test@") if queue_type == "sqs" else ("amqp", "")
+    protocol, login = ("sqs", "test:test@") if queue_type == "sqs-blocking" else ("amqp", "")
     ports = [f"127.0.0.1:{port}" for port in free_ports(6)]
     peers, gateways = ports[:3], ports[3:]
     with ExitStack() as stack:
@@ -98,7 +94,7 @@ def test_leader_kills_lose_no_task(tmp_path, monkeypatch, queue_type):
         for node in nodes:
             node.wait_ready()
         shop = Shop(tmp_path, ";".join(f"{protocol}://{login}{address}//" for address in gateways), queue_type)
-        stack.enter_context(shop.worker(venv(SQS_WORKER) if protocol == "sqs" else sys.executable))
+        stack.enter_context(shop.worker())
         sent = []
 
         def send_some():
