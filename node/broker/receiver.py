@@ -18,7 +18,7 @@ from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consumer import settle_command
 from node.broker.consumers import ConsumerOptions, ConsumerService
-from node.broker.requests import spawn_request
+from node.broker.requests import map_result, spawn_request
 from node.broker.resolver import NameResolver
 from node.delivery.lease_owners import NO_DEADLINE_MS, anonymous_owner, node_owner
 from node.delivery.subscription import Settled
@@ -117,7 +117,10 @@ class Receiver:
                 owner = node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
                 wanted = replace(options, lease_ms=NO_DEADLINE_MS)
             request = _Request(self._rpc, self._clock, self._consumers.router, topic, subscription, owner, wanted)
-            promise = spawn_request(self._tasks, "receive", request.run())
+            if len(topic.groups) == 1:
+                promise = request.run_on_one_partition()
+            else:
+                promise = spawn_request(self._tasks, "receive", request.run())
             promise.when_abandoned(request.abandon)
             return promise
 
@@ -206,23 +209,38 @@ class _Request:
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
         self._abandoned = False
 
+    def run_on_one_partition(self) -> Promise[ReceivedRecords]:
+        """Like `run`, without the cost of a task."""
+
+        def received(result: ReceiveResult) -> ReceivedRecords:
+            self._keep(0, result)
+            return self._result()
+
+        self._asked[0] = None
+        call = self._call(0, *self._room(), wait=True)
+        call.then(lambda _: self._on_failure() if call.error is not None else None)
+        return map_result(call, received)
+
     async def run(self) -> ReceivedRecords:
         try:
-            if len(self._topic.groups) == 1:
-                await self._lease(0, wait=True)
-            else:
-                await self._lease_from(await self._find_available(wait=False))
-                while not self._runs and self._wait_left_ms():
-                    available = await self._find_available(wait=True)
-                    await self._lease_from(available)
-                    if available and not self._runs:
-                        await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+            await self._lease_from(await self._find_available(wait=False))
+            while not self._runs and self._wait_left_ms():
+                available = await self._find_available(wait=True)
+                await self._lease_from(available)
+                if available and not self._runs:
+                    await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
         except PlaitError:
-            if self._options.hold and not self._abandoned:  # a lease whose response was lost would never end
-                self.abandon()
+            self._on_failure()
             raise
         finally:
             self._abandon_calls()
+        return self._result()
+
+    def _on_failure(self) -> None:
+        if self._options.hold and not self._abandoned:  # a lease whose response was lost would never end
+            self.abandon()
+
+    def _result(self) -> ReceivedRecords:
         attributes = dict(self._topic.settings.attributes or {})
         ready = sum(call.value.ready for call in self._calls.values() if call.value is not None)
         settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
@@ -256,8 +274,8 @@ class _Request:
             calls = {partition: call for partition, call in calls.items() if call.done}
             self._abandon_calls()
         results = {partition: await call.wait() for partition, call in calls.items()}
-        self._runs.update((partition, result.runs) for partition, result in results.items() if result.runs)
-        self._times.update((partition, result.times) for partition, result in results.items())
+        for partition, result in results.items():
+            self._keep(partition, result)
         return [] if self._runs else [partition for partition, result in results.items() if result.available]
 
     async def _lease_from(self, partitions: list[int]) -> None:
@@ -272,9 +290,11 @@ class _Request:
                 self._runs.pop(partition, None)  # a suspected poison message must be received alone
                 self._give_back(partition)
 
-    async def _lease(self, partition: int, *, wait: bool = False) -> None:
+    async def _lease(self, partition: int) -> None:
         self._asked[partition] = None
-        result = await self._call(partition, *self._room(), wait).wait()
+        self._keep(partition, await self._call(partition, *self._room(), wait=False).wait())
+
+    def _keep(self, partition: int, result: ReceiveResult) -> None:
         if result.runs:
             self._runs[partition], self._times[partition] = result.runs, result.times
 
