@@ -20,12 +20,13 @@ from gateways.sqs.request import Handlers, QueueParams, Request, Result
 from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settled
 from plait.wire.batch import Record, iterate_run
 from plait.wire.dead_letters import read_deaths
-from plait.wire.errors import LimitReached, Overloaded, StorageFull
+from plait.wire.errors import Closed, PlaitError
 from replication.runtime.actor import Promise
 
 MESSAGES_MAX = 10
 WAIT_S_MAX = 20
 NAMES_MAX = 500
+FAILED_POLL_PAUSE_NS = 1_000_000_000
 BRIEF_LEASE_MS = 1_000
 """The lease of a message received with a visibility timeout of 0, which is requeued before the response."""
 
@@ -67,8 +68,10 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     leased = request.broker.receiver.receive(queue.name, "", options)
 
     def respond() -> Result | Promise[Result]:
-        if isinstance(leased.error, Overloaded | LimitReached | StorageFull):
-            raise AwsError("ServiceUnavailable", leased.error.message)  # a throttling error stops kombu's poller
+        if isinstance(leased.error, PlaitError) and (leased.error.retriable or isinstance(leased.error, Closed)):
+            if not wait_s:  # not a throttling error, which kombu does not retry
+                raise AwsError("ServiceUnavailable", leased.error.message)
+            return _empty_after_pause(request)
         received = leased.result()
         if not received.runs:
             return {}
@@ -79,6 +82,19 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         return when_done(_settle_all(request, queue, received, action, visibility_ms), lambda: result)
 
     return when_done([leased], respond)
+
+
+def _empty_after_pause(request: Request) -> Promise[Result]:
+    """End a long poll that failed for now. Any error response would stop a Celery worker's polling for good."""
+    promise: Promise[Result] = Promise()
+    clock = request.env.clock
+
+    async def pause() -> None:
+        await clock.sleep_until(clock.monotonic_ns() + FAILED_POLL_PAUSE_NS)
+        promise.resolve({})
+
+    request.context.node.tasks.spawn("sqs poll pause", pause)
+    return promise
 
 
 def _settle_all(

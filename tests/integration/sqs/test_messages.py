@@ -250,3 +250,16 @@ def test_handles_survive_a_leader_kill(cluster, name):
             first_receive = "ApproximateFirstReceiveTimestamp"
             assert again["Attributes"][first_receive] == released["Attributes"][first_receive]
             released = again
+
+
+@pytest.mark.verify
+def test_without_a_quorum_long_polls_are_empty_and_short_polls_fail(cluster, name):
+    survivor, *others = cluster.nodes
+    with closing(survivor.client()) as sqs, ThreadPoolExecutor(1) as pool:
+        url = sqs.create_queue(QueueName=name)["QueueUrl"]
+        sqs.send_message(QueueUrl=url, MessageBody="x")
+        for node in others:
+            node.kill()
+        long_poll = pool.submit(receive, sqs, url, WaitTimeSeconds=5)
+        assert error_code(sqs.receive_message, QueueUrl=url) == "ServiceUnavailable"
+        assert long_poll.result() == []
