@@ -1,0 +1,202 @@
+"""Redrive policies and message move tasks, through boto3."""
+
+import json
+import time
+from contextlib import closing
+
+import pytest
+from botocore.exceptions import ClientError
+
+
+def arn(name):
+    return f"arn:aws:sqs:us-east-1:123456789012:{name}"
+
+
+def policy(target, count=1):
+    return json.dumps({"deadLetterTargetArn": arn(target), "maxReceiveCount": count})
+
+
+def create(sqs, name, **attributes):
+    if name.endswith(".fifo"):
+        attributes |= {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
+    return sqs.create_queue(QueueName=name, Attributes=attributes)["QueueUrl"]
+
+
+def pair(sqs, name, count=1):
+    """Create a queue and its dead-letter queue, `dead-NAME`, and return their URLs."""
+    dead = create(sqs, f"dead-{name}")
+    return create(sqs, name, RedrivePolicy=policy(f"dead-{name}", count)), dead
+
+
+def send(sqs, url, count, **fields):
+    for first in range(0, count, 10):
+        numbers = map(str, range(first, min(count, first + 10)))
+        entries = [{"Id": each, "MessageBody": each, **fields} for each in numbers]
+        assert not sqs.send_message_batch(QueueUrl=url, Entries=entries).get("Failed")
+
+
+def receive(sqs, url, count, visibility_s=60):
+    messages = []
+    while len(messages) < count:
+        messages += sqs.receive_message(
+            QueueUrl=url,
+            MaxNumberOfMessages=min(10, count - len(messages)),
+            WaitTimeSeconds=15,
+            VisibilityTimeout=visibility_s,
+            MessageSystemAttributeNames=["All"],
+            MessageAttributeNames=["All"],
+        )["Messages"]
+    return messages
+
+
+def release(sqs, url, messages):
+    for each in messages:
+        sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=each["ReceiptHandle"], VisibilityTimeout=0)
+
+
+def backlog(sqs, url):
+    names = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]
+    return sum(map(int, sqs.get_queue_attributes(QueueUrl=url, AttributeNames=names)["Attributes"].values()))
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + 30
+    while not (result := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    return result
+
+
+def tasks(sqs, name):
+    return sqs.list_message_move_tasks(SourceArn=arn(name), MaxResults=10)["Results"]
+
+
+def ended_task(sqs, name):
+    wait_for(lambda: tasks(sqs, name)[0]["Status"] not in ("RUNNING", "CANCELLING"))
+    return tasks(sqs, name)[0]
+
+
+def refusal(action, **params):
+    with pytest.raises(ClientError) as caught:
+        action(**params)
+    return "{Code}: {Message}".format(**caught.value.response["Error"])
+
+
+@pytest.mark.parametrize("suffix", ["", ".fifo"])
+def test_messages_move_after_max_receives_and_return_as_new_ones(sqs, name, suffix):
+    name += suffix
+    url, dead = pair(sqs, name, count=3)
+    attributes = {"n": {"DataType": "Number", "StringValue": "7"}}
+    send(sqs, url, 3, MessageAttributes=attributes, **({"MessageGroupId": "g"} if suffix else {}))
+    first = receive(sqs, url, 3)
+    release(sqs, url, first)
+    receive(sqs, url, 3, visibility_s=1)  # several messages that time out together all count
+    third = receive(sqs, url, 3, visibility_s=1)
+    assert [each["Attributes"]["ApproximateReceiveCount"] for each in third] == ["3"] * 3
+
+    wait_for(lambda: backlog(sqs, dead) == 3 and backlog(sqs, url) == 0)
+    letters = receive(sqs, dead, 3)
+    for letter, original in zip(letters, first, strict=True):
+        system = letter["Attributes"]
+        assert (letter["MessageId"], letter["MessageAttributes"]) == (original["MessageId"], attributes)
+        assert (system["DeadLetterQueueSourceArn"], system["ApproximateReceiveCount"]) == (arn(name), "4")
+        assert (system["SentTimestamp"] == original["Attributes"]["SentTimestamp"]) == (not suffix)
+        assert system.get("MessageDeduplicationId") == (letter["MessageId"] if suffix else None)
+    release(sqs, dead, letters)
+
+    sqs.start_message_move_task(SourceArn=arn(f"dead-{name}"))
+    task = ended_task(sqs, f"dead-{name}")
+    started_ms = task.pop("StartedTimestamp")
+    assert task == {
+        "Status": "COMPLETED",
+        "SourceArn": arn(f"dead-{name}"),
+        "ApproximateNumberOfMessagesMoved": 3,
+        "ApproximateNumberOfMessagesToMove": 3,
+    }
+    moved = receive(sqs, url, 3)
+    assert [each["Body"] for each in moved] == ["0", "1", "2"]
+    assert len({each["MessageId"] for each in moved + first}) == 6
+    for each in moved:
+        assert (each["Attributes"]["ApproximateReceiveCount"], each["MessageAttributes"]) == ("1", attributes)
+        assert int(each["Attributes"]["SentTimestamp"]) >= started_ms
+        assert "DeadLetterQueueSourceArn" not in each["Attributes"]
+    assert backlog(sqs, dead) == 0
+
+
+def test_receive_with_visibility_zero_counts(sqs, name):
+    url, dead = pair(sqs, name, count="2")
+    send(sqs, url, 1)
+    receive(sqs, url, 2, visibility_s=0)
+    assert "Messages" not in sqs.receive_message(QueueUrl=url)
+    assert receive(sqs, dead, 1)[0]["Body"] == "0"
+
+
+def test_policies_are_checked_and_sources_listed(sqs, name):
+    allow = json.dumps({"redrivePermission": "byQueue", "sourceQueueArns": [arn(f"{name}-a"), arn(f"{name}-b")]})
+    dead = create(sqs, name, RedriveAllowPolicy=allow)
+    urls = [create(sqs, f"{name}-{each}", RedrivePolicy=policy(name, 5)) for each in "aba"][:2]
+    found = sqs.get_queue_attributes(QueueUrl=urls[0], AttributeNames=["All"])["Attributes"]
+    assert found["RedrivePolicy"] == policy(name, 5)
+    for queue, attribute, text, reason in [
+        ("c", "RedrivePolicy", policy(name), "does not allow"),
+        ("c", "RedrivePolicy", policy(f"{name}-missing"), "does not exist"),
+        ("c.fifo", "RedrivePolicy", policy(name), "same type"),
+        ("c", "RedrivePolicy", policy(name, 0), "maxReceiveCount"),
+        ("c", "RedrivePolicy", "{", "truncated"),
+        ("c", "RedriveAllowPolicy", '{"redrivePermission": "byQueue"}', "is required"),
+        ("c", "RedriveAllowPolicy", '{"redrivePermission": "some"}', "Invalid enum"),
+    ]:
+        assert reason in refusal(create, sqs=sqs, name=f"{name}-{queue}", **{attribute: text})
+    page = sqs.list_dead_letter_source_queues(QueueUrl=dead, MaxResults=1)
+    rest = sqs.list_dead_letter_source_queues(QueueUrl=dead, MaxResults=1, NextToken=page["NextToken"])
+    assert (page["queueUrls"] + rest["queueUrls"], rest.get("NextToken")) == (urls, None)
+    sqs.set_queue_attributes(QueueUrl=urls[0], Attributes={"RedrivePolicy": ""})
+    assert sqs.list_dead_letter_source_queues(QueueUrl=dead)["queueUrls"] == urls[1:]
+
+
+def test_task_is_rate_limited_cancelled_and_fails_without_a_destination(sqs, name):
+    (url, dead), source = pair(sqs, name), f"dead-{name}"
+    other = create(sqs, f"other-{name}")
+    send(sqs, dead, 100)
+    start = {"SourceArn": arn(source), "DestinationArn": arn(f"other-{name}"), "MaxNumberOfMessagesPerSecond": 2}
+    began = time.monotonic()
+    handle = sqs.start_message_move_task(**start)["TaskHandle"]
+    assert "already a task running" in refusal(sqs.start_message_move_task, **start)
+    assert tasks(sqs, source)[0].items() >= {**start, "Status": "RUNNING", "TaskHandle": handle}.items()
+    receive(sqs, other, 3)
+    sqs.cancel_message_move_task(TaskHandle=handle)
+    moved = ended_task(sqs, source)["ApproximateNumberOfMessagesMoved"]
+    assert 3 <= moved <= 2 + 2 * (time.monotonic() - began)
+    assert (backlog(sqs, other), backlog(sqs, dead)) == (moved, 100 - moved)
+
+    sqs.start_message_move_task(SourceArn=arn(source))  # these messages were sent here directly
+    assert ended_task(sqs, source)["FailureReason"] == "CouldNotDetermineMessageSource"
+    handle = sqs.start_message_move_task(**start)["TaskHandle"]
+    sqs.delete_queue(QueueUrl=other)
+    task = ended_task(sqs, source)
+    assert task["FailureReason"] == "AWS.SimpleQueueService.NonExistentQueue"
+    assert backlog(sqs, dead) == 100 - moved - task["ApproximateNumberOfMessagesMoved"]
+    assert [each["Status"] for each in tasks(sqs, source)] == ["FAILED", "FAILED", "CANCELLED"]
+    assert backlog(sqs, url) == 0
+
+    assert "has ended" in refusal(sqs.cancel_message_move_task, TaskHandle=handle)
+    assert "TaskHandle is invalid" in refusal(sqs.cancel_message_move_task, TaskHandle="é")
+    assert "ResourceNotFoundException" in refusal(sqs.start_message_move_task, **start)
+    assert "Dead Letter Queue" in refusal(sqs.start_message_move_task, SourceArn=arn(name))
+
+
+@pytest.mark.verify
+def test_task_moves_each_message_once_through_a_leader_kill(cluster, name):
+    with closing(cluster.nodes[0].client(retries=None)) as sqs:
+        url, dead = pair(sqs, name)
+        send(sqs, dead, 200)
+        leader = cluster.leader(f"dead-{name}")
+        start = {"SourceArn": arn(f"dead-{name}"), "DestinationArn": arn(name)}
+        sqs.start_message_move_task(**start, MaxNumberOfMessagesPerSecond=50)
+        wait_for(lambda: backlog(sqs, url) > 50)
+    leader.kill()
+    with closing(next(each for each in cluster.nodes if each is not leader).client(retries=None)) as sqs:
+        task = ended_task(sqs, f"dead-{name}")
+        assert (task["Status"], task["ApproximateNumberOfMessagesMoved"]) == ("COMPLETED", 200)
+        assert (backlog(sqs, url), backlog(sqs, dead)) == (200, 0)
+        assert [each["Body"] for each in receive(sqs, url, 200)] == list(map(str, range(200)))
