@@ -9,8 +9,10 @@ import msgspec
 
 from gateways.sqs.addresses import arn_resource, queue_name
 from gateways.sqs.errors import SQS, AwsError, invalid_parameter
+from gateways.sqs.failover import retrying, through_failover
 from gateways.sqs.message import MESSAGE_ID
-from gateways.sqs.redrive_policy import find_queue, is_same_type
+from gateways.sqs.queue import FIFO_SUFFIX, find_queue, list_queues
+from gateways.sqs.redrive_policy import queue_of_arn
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
 from node.broker import NO_QUEUE, TARGET_DELETED, RedriveProgress, RedriveSpec, TaskRecord
 from plait.wire.errors import InUse
@@ -51,10 +53,8 @@ class _Handle(msgspec.Struct, rename="camel"):
 
 async def list_sources(request: Request, params: ListSources) -> Result:
     name = queue_name(params.queue_url)
-    if await find_queue(request, request.arn(SQS, name)) is None:
-        raise AwsError("QueueDoesNotExist", "The specified queue does not exist.")
-    queues = await request.broker.admin.names("queue").wait()
-    sources = sorted(each.name for each in queues if each.settings.get("dead_letter") == name)
+    await find_queue(request.broker, name, current=True)
+    sources = [each.name for each in list_queues(request.broker) if each.settings.dead_letter == name]
     sources = [each for each in sources if each > params.next_token]
     page = sources[: params.max_results or SOURCES_MAX]
     result: Result = {"queueUrls": [request.queue_url(each) for each in page]}
@@ -64,15 +64,21 @@ async def list_sources(request: Request, params: ListSources) -> Result:
 
 
 async def start_task(request: Request, params: StartTask) -> Result:
-    source = await _existing_queue(request, "SourceArn", params.source_arn)
-    target = params.destination_arn and await _existing_queue(request, "DestinationArn", params.destination_arn)
-    if target and not is_same_type(source, target):
-        raise invalid_parameter(SQS, "The source and the destination must both be FIFO or standard queues.")
-    if not await _is_dead_letter_queue(request, source):
-        raise invalid_parameter(SQS, "Source queue must be configured as a Dead Letter Queue.")
     # An SDK sends the same invocation id with each retry, so a retry finds its own task.
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"")[:64].decode("latin-1")
-    token, rate_per_s = invocation or request.context.new_id(), params.max_number_of_messages_per_second or 0
+    token = invocation or request.context.new_id()
+    await through_failover(request, lambda: _start(request, params, token))
+    return {"TaskHandle": _Handle(token, params.source_arn).encode()}
+
+
+async def _start(request: Request, params: StartTask, token: str) -> None:
+    source = await _existing_queue(request, "SourceArn", params.source_arn)
+    target = params.destination_arn and await _existing_queue(request, "DestinationArn", params.destination_arn)
+    if target and source.endswith(FIFO_SUFFIX) != target.endswith(FIFO_SUFFIX):
+        raise invalid_parameter(SQS, "The source and the destination must both be FIFO or standard queues.")
+    if all(each.settings.dead_letter != source for each in list_queues(request.broker)):
+        raise invalid_parameter(SQS, "Source queue must be configured as a Dead Letter Queue.")
+    rate_per_s = params.max_number_of_messages_per_second or 0
     spec = RedriveSpec(token, target, id_header=MESSAGE_ID, rate_per_s=rate_per_s)
     try:
         await request.broker.queues.redrive(source, spec).wait()
@@ -82,7 +88,6 @@ async def start_task(request: Request, params: StartTask) -> Result:
             "There is already a task running. Only one active task is allowed for a source queue arn at a given "
             "time.",
         )
-    return {"TaskHandle": _Handle(token, params.source_arn).encode()}
 
 
 async def list_tasks(request: Request, params: ListTasks) -> Result:
@@ -111,15 +116,11 @@ async def cancel_task(request: Request, params: CancelTask) -> Result:
 async def _existing_queue(request: Request, parameter: str, arn: str) -> str:
     if arn_resource(arn, SQS) is None:
         raise invalid_parameter(SQS, f"Value {arn[:200]} for parameter {parameter} is not the ARN of a queue.")
-    queue = await find_queue(request, arn)
+    queue = await queue_of_arn(request, arn)
     if queue is None:
         message = f"The resource that you specified for the {parameter} parameter doesn't exist."
         raise AwsError("ResourceNotFoundException", message)
     return queue.name
-
-
-async def _is_dead_letter_queue(request: Request, name: str) -> bool:
-    return any(each.settings.get("dead_letter") == name for each in await request.broker.admin.names("").wait())
 
 
 def _by_token(progress: list[RedriveProgress]) -> dict[str, list[TaskRecord]]:
@@ -160,8 +161,8 @@ def _describe(request: Request, source_arn: str, parts: list[TaskRecord]) -> Res
 
 
 HANDLERS: Handlers = {
-    "ListDeadLetterSourceQueues": list_sources,
+    "ListDeadLetterSourceQueues": retrying(list_sources),
     "StartMessageMoveTask": start_task,
-    "ListMessageMoveTasks": list_tasks,
-    "CancelMessageMoveTask": cancel_task,
+    "ListMessageMoveTasks": retrying(list_tasks),
+    "CancelMessageMoveTask": retrying(cancel_task),
 }

@@ -13,9 +13,8 @@ import msgspec
 
 from gateways.sqs.addresses import arn_resource
 from gateways.sqs.errors import SQS, AwsError
+from gateways.sqs.queue import FIFO_SUFFIX, SqsQueue, lookup
 from gateways.sqs.request import Request
-from node.broker import TopicInfo
-from plait.wire.errors import NotFound
 
 ALLOW_POLICY = "RedriveAllowPolicy"
 
@@ -42,12 +41,12 @@ async def redrive_settings(request: Request, name: str, text: str) -> dict[str, 
         policy = msgspec.json.decode(text, type=_Policy, strict=False)
     except msgspec.DecodeError as error:
         raise invalid(str(error))
-    target = await find_queue(request, policy.dead_letter_target_arn)
+    target = await queue_of_arn(request, policy.dead_letter_target_arn)
     if target is None:
         raise invalid("Dead letter target does not exist")
     if target.name == name:
         raise invalid("A queue cannot be its own dead-letter queue")
-    if not is_same_type(name, target.name):
+    if name.endswith(FIFO_SUFFIX) != target.fifo:
         raise invalid("Dead-letter queue must be same type of queue as the source")
     if not _allows(target, name):
         raise invalid(f"The RedriveAllowPolicy of {target.name} does not allow {name} to use it")
@@ -69,25 +68,17 @@ def check_allow_policy(text: str) -> str:
     return text
 
 
-async def find_queue(request: Request, arn: str) -> TopicInfo | None:
-    """Return the queue that an ARN names, if there is one."""
+async def queue_of_arn(request: Request, arn: str) -> SqsQueue | None:
     name = arn_resource(arn, SQS)
-    try:
-        found = await request.broker.admin.describe(name, local=True).wait() if name else None
-    except NotFound:
-        return None
-    return found if found is not None and found.kind == "queue" else None
+    await request.broker.topology.refresh().wait()
+    return lookup(request.broker, name) if name else None
 
 
-def is_same_type(name: str, other: str) -> bool:
-    return name.endswith(".fifo") == other.endswith(".fifo")
-
-
-def _allows(target: TopicInfo, source: str) -> bool:
-    text = (target.settings.get("attributes") or {}).get(ALLOW_POLICY)
+def _allows(target: SqsQueue, source: str) -> bool:
+    text = target.attribute(ALLOW_POLICY)
     if not text:
         return True
-    policy = _parse_allow_policy(str(text))
+    policy = _parse_allow_policy(text)
     listed = [arn_resource(arn, SQS) for arn in policy.source_queue_arns]
     return policy.redrive_permission == "allowAll" or source in listed
 

@@ -200,3 +200,25 @@ def test_task_moves_each_message_once_through_a_leader_kill(cluster, name):
         assert (task["Status"], task["ApproximateNumberOfMessagesMoved"]) == ("COMPLETED", 200)
         assert (backlog(sqs, url), backlog(sqs, dead)) == (200, 0)
         assert [each["Body"] for each in receive(sqs, url, 200)] == list(map(str, range(200)))
+
+
+def test_largest_message_moves_both_ways(sqs, name):
+    (url, dead), body = pair(sqs, name), "x" * 1_048_576
+    sqs.send_message(QueueUrl=url, MessageBody=body)
+    receive(sqs, url, 1, visibility_s=0)
+    wait_for(lambda: backlog(sqs, dead))
+    sqs.start_message_move_task(SourceArn=arn(f"dead-{name}"))
+    assert receive(sqs, url, 1)[0]["Body"] == body
+
+
+def test_rate_limited_task_covers_every_partition_of_a_native_queue(broker, sqs, name):
+    with broker.native() as client:
+        dead = client.queue(f"dead-{name}", partitions=3)
+        client.queue(name, dead_letter=dead.name)
+        for number in range(30):
+            dead.publish(b"x", key=str(number).encode())
+        start = {"SourceArn": arn(dead.name), "DestinationArn": arn(name), "MaxNumberOfMessagesPerSecond": 500}
+        sqs.start_message_move_task(**start)
+        task = ended_task(sqs, dead.name)
+        assert (task["ApproximateNumberOfMessagesMoved"], task["ApproximateNumberOfMessagesToMove"]) == (30, 30)
+        assert dead.redrive_status().moved == 30
