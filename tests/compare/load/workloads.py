@@ -245,8 +245,7 @@ async def long_poll(client, name, *, connections):
         while not (await connection.call("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=wait_s)).get("Messages"):
             wait_s = LONG_POLL_S
 
-    opened = [await client.connect() for _ in range(connections)]
-    polls = [client.in_background(poll(each, 1 + n % LONG_POLL_S)) for n, each in enumerate(opened)]
+    polls = [client.in_background(poll(await client.connect(), 1 + n % LONG_POLL_S)) for n in range(connections)]
 
     async def run(until_s):
         await asyncio.sleep(until_s - perf_counter())
