@@ -88,7 +88,7 @@ async def unsubscribe(request: Request, params: SubscriptionParams) -> Result:
 
 async def list_subscriptions(request: Request, params: ListSubscriptions) -> Result:
     await request.broker.topology.refresh().wait()
-    return _listing(request, request.broker.fanouts.names(), params.next_token)
+    return _listing(request, request.broker.fanouts.names(["read"]), params.next_token)
 
 
 async def list_subscriptions_by_topic(request: Request, params: ListSubscriptionsByTopic) -> Result:

@@ -144,7 +144,7 @@ def _attributes(request: Request, name: str) -> dict[str, str]:
         "Owner": ACCOUNT,
         "DisplayName": "",
         "Policy": _default_policy(arn),
-        "SubscriptionsConfirmed": str(len(fanouts.bindings(name))),
+        "SubscriptionsConfirmed": str(fanouts.binding_count(name)),
         "SubscriptionsPending": "0",
         "SubscriptionsDeleted": "0",
     }

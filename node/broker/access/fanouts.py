@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import Exchange
-from node.broker.access.control import RIGHTS
+from node.broker.access.control import RIGHTS, Right
 from node.broker.access.exchange_router import find_destinations, find_exchange
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard
@@ -48,18 +48,24 @@ class SessionFanouts:
         key = queue and self._guard.key("write", queue)
         return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
 
-    def names(self) -> list[str]:
-        """List the fanout exchanges on which the user has any right, sorted."""
+    def names(self, rights: Sequence[Right] = RIGHTS) -> list[str]:
+        """List the fanout exchanges on which the user has any of `rights`, sorted."""
         self._guard.require_login()
         exchanges = self._definitions.exchanges.all(self._definitions.hosts.name_of(self._namespace))
-        return [each.name for each in exchanges if _is_fanout(each) and self._exchanges.may(each.name, *RIGHTS)]
+        return [each.name for each in exchanges if _is_fanout(each) and self._exchanges.may(each.name, *rights)]
 
     def attributes(self, name: str) -> Mapping[str, str]:
         """Return the attributes of an exchange. Raises NotFound."""
         return self._definitions.exchanges.attributes.get((self._find(name).host, name, ""))
 
+    def binding_count(self, name: str) -> int:
+        """Count what `bindings` lists, for a user with any right. Raises NotFound."""
+        bindings = self._definitions.exchanges.bindings.from_exchange(self._find(name).host, name)
+        return sum(each.is_plain for each in bindings)
+
     def bindings(self, name: str) -> dict[str, Mapping[str, str]]:
         """Return the attributes of each binding without a key or arguments, by queue. Raises NotFound."""
+        self._exchanges.require("read", name)
         host, table = self._find(name).host, self._definitions.exchanges
         return {
             self._guard.names.unqualify(each.destination): table.attributes.get((host, name, each.destination))

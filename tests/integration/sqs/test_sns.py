@@ -7,6 +7,10 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.integration.sqs.broker import running_broker
+from tests.integration.sqs.test_auth import client_of, new_user
+from tests.integration.test_authentication import ADMIN, password_flags
+
 FIFO = {"FifoTopic": "true", "ContentBasedDeduplication": "true"}
 
 
@@ -150,6 +154,61 @@ def test_invalid_requests_change_nothing(sns, sqs, name):
         assert code(call, TopicArn=topic, **params) == "InvalidParameter", params
     assert len(sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]) == 1
     assert bodies(sqs, url) == []
+
+
+def test_fanout_exchanges_are_topics(broker, sns, sqs, name):
+    url, topic = sqs.create_queue(QueueName=name)["QueueUrl"], f"arn:aws:sns:us-east-1:123456789012:{name}"
+    with broker.native() as client:
+        client.declare_exchange(name, "fanout")
+        client.declare_exchange(f"{name}-direct", "direct")
+        client.bind(name, name)
+        sns.publish(TopicArn=topic, Message="raw")
+        assert bodies(sqs, url) == ["raw"]
+        assert code(sns.create_topic, Name=f"{name}-direct") == "InvalidParameter"
+        sns.delete_topic(TopicArn=f"{topic}-direct")
+        assert client.describe_exchange(f"{name}-direct").type == "direct"
+
+
+@pytest.mark.verify
+def test_each_action_needs_its_right(tmp_path):
+    with running_broker(tmp_path, *password_flags(tmp_path)) as node, node.native(**ADMIN) as admin:
+        key = admin.create_access_key()
+        with client_of(node, key, "sns") as sns, client_of(node, key) as sqs:
+            topic = sns.create_topic(Name="t")["TopicArn"]
+            _, arn = subscribed(sns, sqs, topic, "q")
+        raw = {"AttributeName": "RawMessageDelivery", "AttributeValue": "true"}
+        actions = {
+            "publish": {"TopicArn": topic, "Message": "m"},
+            "get_topic_attributes": {"TopicArn": topic},
+            "list_subscriptions_by_topic": {"TopicArn": topic},
+            "subscribe": {
+                "TopicArn": topic,
+                "Protocol": "sqs",
+                "Endpoint": "arn:aws:sqs:us-east-1:123456789012:q",
+            },
+            "set_subscription_attributes": {"SubscriptionArn": arn, **raw},
+            "unsubscribe": {"SubscriptionArn": arn},
+            "tag_resource": {"ResourceArn": topic, "Tags": [{"Key": "a", "Value": "b"}]},
+            "create_topic": {"Name": "t"},
+            "delete_topic": {"TopicArn": topic},
+        }
+        describe, listing = "get_topic_attributes", "list_subscriptions_by_topic"
+        for rights, allowed in [
+            ({"read": "other"}, []),
+            ({"write": ".*"}, ["publish", describe]),
+            ({"read": ".*"}, [describe, listing]),
+            (
+                {"read": "t", "write": "q"},
+                [describe, listing, "subscribe", "set_subscription_attributes", "unsubscribe"],
+            ),
+            ({"configure": "t"}, [describe, "tag_resource", "create_topic", "delete_topic"]),
+        ]:
+            with client_of(node, new_user(admin, **rights), "sns") as sns:
+                for action, params in actions.items():
+                    if action in allowed:
+                        getattr(sns, action)(**params)
+                    else:
+                        assert code(getattr(sns, action), **params) == "AuthorizationError", (rights, action)
 
 
 @pytest.mark.verify
