@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
+from calendar import isleap, monthrange
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from functools import cached_property
 from hashlib import sha256
 from typing import Any
@@ -80,7 +80,6 @@ class Notification:
         return document
 
     def envelope(self, topic_arn: str, unsubscribe_url: str) -> bytes:
-        timestamp = datetime.fromtimestamp(self.time_ms // 1_000, UTC)
         fields = {
             "Type": "Notification",
             "MessageId": self.message_id,
@@ -88,7 +87,7 @@ class Notification:
             "TopicArn": topic_arn,
             "Subject": self.subject,
             "Message": self.text,
-            "Timestamp": f"{timestamp:%Y-%m-%dT%H:%M:%S}.{self.time_ms % 1_000:03}Z",
+            "Timestamp": format_time(self.time_ms),
             "UnsubscribeURL": unsubscribe_url,
             "MessageAttributes": {
                 name: {
@@ -131,6 +130,18 @@ def notification_of(content: Content, topic: str, topic_attributes: Mapping[str,
             )
         dedup_id = sha256(content.message.encode()).hexdigest()
     return Notification(text, content.subject, attributes, group_id, dedup_id)
+
+
+def format_time(time_ms: int) -> str:
+    """Format Unix milliseconds as ISO 8601 in UTC."""
+    days, ms = divmod(time_ms, 86_400_000)
+    year, month = 1970, 1
+    while days >= (length := 365 + isleap(year)):
+        days, year = days - length, year + 1
+    while days >= (length := monthrange(year, month)[1]):
+        days, month = days - length, month + 1
+    time_of_day = f"{ms // 3_600_000:02}:{ms // 60_000 % 60:02}:{ms // 1_000 % 60:02}.{ms % 1_000:03}"
+    return f"{year}-{month:02}-{days + 1:02}T{time_of_day}Z"
 
 
 def missing_group() -> AwsError:

@@ -159,14 +159,13 @@ def test_invalid_requests_change_nothing(sns, sqs, name):
 def test_fanout_exchanges_are_topics(broker, sns, sqs, name):
     url, topic = sqs.create_queue(QueueName=name)["QueueUrl"], f"arn:aws:sns:us-east-1:123456789012:{name}"
     with broker.native() as client:
-        client.declare_exchange(name, "fanout")
-        client.declare_exchange(f"{name}-direct", "direct")
-        client.bind(name, name)
+        client.exchange(name, "fanout").bind(name)
+        client.exchange(f"{name}-direct", "direct")
         sns.publish(TopicArn=topic, Message="raw")
         assert bodies(sqs, url) == ["raw"]
         assert code(sns.create_topic, Name=f"{name}-direct") == "InvalidParameter"
         sns.delete_topic(TopicArn=f"{topic}-direct")
-        assert client.describe_exchange(f"{name}-direct").type == "direct"
+        assert client.exchange(f"{name}-direct").type == "direct"
 
 
 @pytest.mark.verify
@@ -195,8 +194,8 @@ def test_each_action_needs_its_right(tmp_path):
         describe, listing = "get_topic_attributes", "list_subscriptions_by_topic"
         for rights, allowed in [
             ({"read": "other"}, []),
-            ({"write": ".*"}, ["publish", describe]),
-            ({"read": ".*"}, [describe, listing]),
+            ({"write": "*"}, ["publish", describe]),
+            ({"read": "*"}, [describe, listing]),
             (
                 {"read": "t", "write": "q"},
                 [describe, listing, "subscribe", "set_subscription_attributes", "unsubscribe"],
