@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hmac
 import re
+from calendar import timegm
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime
 from functools import lru_cache
 from hashlib import sha256
 from urllib.parse import parse_qsl, quote
@@ -25,7 +25,7 @@ MUST_BE_SIGNED = ("host", "x-amz-target")
 """X-Amz-Target selects the action, so an unsigned one could change what a signed request does."""
 
 _CREDENTIAL = re.compile(r"([^/]{1,128})/(([0-9]{8})/[^/]{0,64}/([^/]{1,64})/aws4_request)")
-_TIMESTAMP = re.compile(r"[0-9]{8}T[0-9]{6}Z")
+_TIMESTAMP = re.compile(r"([1-9][0-9]{3})(0[1-9]|1[0-2])([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z")
 _EXPIRES = re.compile(r"[0-9]{1,6}")
 _SLASHES = re.compile("//+")
 _BLANKS = re.compile(r"[ \t]+")
@@ -54,10 +54,7 @@ class Signature:
                 "The request signature we calculated does not match the signature you provided. Check the secret "
                 "access key, and that no proxy changes the Host header, the path or the body."
             )
-        try:
-            age_s = now_ms // 1000 - int(datetime.fromisoformat(self.timestamp).timestamp())
-        except ValueError:
-            raise _incomplete(f"X-Amz-Date {self.timestamp} is not a valid time.") from None
+        age_s = now_ms // 1000 - timegm(tuple(map(int, _TIMESTAMP.findall(self.timestamp)[0])))
         if age_s > self.expires_s:
             raise _mismatch(
                 f"Signature expired: {self.timestamp} is {age_s} s ago, and it was valid for {self.expires_s} s. "

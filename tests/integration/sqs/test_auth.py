@@ -106,8 +106,8 @@ def test_boto3_needs_an_issued_key_and_its_secret(node, key):
         (plait.AccessKey(key.key_id, "wrong", ""), "SignatureDoesNotMatch"),
         (plait.AccessKey(key.secret.replace("/", ""), key.key_id, ""), "InvalidClientTokenId"),
     ]:
-        with client_of(node, used) as sqs:
-            assert code_of(sqs.list_queues) == code
+        with client_of(node, used) as sqs, client_of(node, used, "sns") as sns:
+            assert code_of(sqs.list_queues) == code_of(sns.list_topics) == code
 
 
 def test_signature_covers_encoded_paths_queries_and_headers(node, key):
@@ -138,7 +138,8 @@ def test_changed_request_is_refused(node, key, change):
 
 
 def test_presigned_url_allows_only_its_own_request(node, key):
-    url = signed(node, key, target="/?Action=ListQueues", headers={}, body=b"", expires_s=60).url
+    with client_of(node, key, "sns") as sns:
+        url = sns.generate_presigned_url("list_topics", HttpMethod="GET")
     assert send(node, AWSRequest("GET", url))[0] == 200
     assert_response(node, AWSRequest("GET", url, LIST_QUEUES), 400, "must include x-amz-target")
     assert_response(node, AWSRequest("GET", url, data=b"NextToken=x"), 403, "SignatureDoesNotMatch")
