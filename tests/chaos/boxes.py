@@ -53,8 +53,8 @@ class Box:
         self.disk = disk
         self.node_id = 0
         """0 until an id is assigned."""
-        addresses = (f"127.0.0.1:{port}" for port in free_ports(5))
-        self.native, self.peer, self.http, self.amqp, self.kafka = addresses
+        addresses = (f"127.0.0.1:{port}" for port in free_ports(6))
+        self.native, self.peer, self.http, self.amqp, self.kafka, self.sqs = addresses
         self.proxy = ""
         """The advertised peer address. See Wires."""
         self.busy = False

@@ -80,7 +80,7 @@ class Fleet:
 
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
-        return [*self._flags, "--http", box.http, "--amqp", box.amqp, "--kafka", box.kafka]
+        return [*self._flags, "--http", box.http, "--amqp", box.amqp, "--kafka", box.kafka, "--sqs", box.sqs]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""

@@ -76,6 +76,8 @@ class Judge:
         await world.amqp.check(self._tell)
         self._stage = "Kafka:"
         await world.kafka.check(self._tell)
+        self._stage = "SQS:"
+        await world.sqs.check(self._tell)
         world.emptied.set()
         self._stage = "clients do not leave"
         for machine in world.machines:
@@ -127,6 +129,8 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.wishes.dead_name)
             await client.delete(world.amqp.name)
             await client.delete(world.kafka.name)
+            for name in world.sqs.names:
+                await client.delete(name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)
 

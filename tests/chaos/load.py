@@ -4,6 +4,7 @@
     probes    publish to every partition continuously, to measure outages
     amqp      see amqp_load.py
     kafka     see kafka_load.py
+    sqs       see sqs_load.py
 
 Each round has its own topic and queue, which bounds the size of the ledgers.
 """
@@ -23,6 +24,7 @@ from plait.wire.errors import PlaitError
 from tests.chaos.amqp_load import AmqpLoad
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KafkaLoad
+from tests.chaos.sqs_load import SqsLoad
 from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
@@ -126,6 +128,7 @@ class Round:
         self.wishes = DeliveryLedger(f"wishes-{number}", events.break_promise)
         self.wishes.expired_dead_letters = number % 2 == 0
         self.amqp = AmqpLoad(f"amqp-{number}", events)
+        self.sqs = SqsLoad(f"sqs-{number}", events)
         self.kafka = KafkaLoad(f"kafka-{number}", events)
         self.processed: dict[int, int] = {}
         self.grown = 0
