@@ -52,13 +52,20 @@ class BrokerProcess:
     """The broker subprocess shared by a test session."""
 
     def __init__(
-        self, process: subprocess.Popen[bytes], address: str, log: Path, amqp: str = "", kafka: str = ""
+        self,
+        process: subprocess.Popen[bytes],
+        address: str,
+        log: Path,
+        amqp: str = "",
+        kafka: str = "",
+        sqs: str = "",
     ) -> None:
         self.process = process
         self.address = address
         """The native protocol's address, as "host:port"."""
         self.amqp_address = amqp
         self.kafka_address = kafka
+        self.sqs_address = sqs
         self._log = log
 
     def assert_runs(self) -> None:
@@ -70,7 +77,7 @@ class BrokerProcess:
 class PlaitBroker:
     """The value of the `plait_broker` fixture: a broker address and an empty namespace."""
 
-    def __init__(self, address: str, namespace: str, amqp: str = "", kafka: str = "") -> None:
+    def __init__(self, address: str, namespace: str, amqp: str = "", kafka: str = "", sqs: str = "") -> None:
         self.address = address
         """The native protocol's address, as "host:port"."""
         self.namespace = namespace
@@ -78,13 +85,20 @@ class PlaitBroker:
         self.amqp_url = f"amqp://guest:guest@{amqp}/{namespace}"
         """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
         self._kafka_address = kafka
-        self._used_kafka = False
+        self._sqs_address = sqs
+        self._used_default_namespace = False
 
     @property
     def kafka_address(self) -> str:
         """The bootstrap address for Kafka clients. They use the default namespace, which is emptied afterwards."""
-        self._used_kafka = True
+        self._used_default_namespace = True
         return self._kafka_address
+
+    @property
+    def sqs_url(self) -> str:
+        """The endpoint for SQS and SNS clients. They use the default namespace, which is emptied afterwards."""
+        self._used_default_namespace = True
+        return f"http://{self._sqs_address}"
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""
@@ -125,11 +139,12 @@ def plait_broker(plait_broker_process: BrokerProcess) -> Iterator[PlaitBroker]:
     """A running broker with an empty namespace for this test."""
     plait_broker_process.assert_runs()
     namespace = f"test-{os.urandom(6).hex()}"
-    gateways = plait_broker_process.amqp_address, plait_broker_process.kafka_address
+    process = plait_broker_process
+    gateways = process.amqp_address, process.kafka_address, process.sqs_address
     yield (broker := PlaitBroker(plait_broker_process.address, namespace, *gateways))
     plait_broker_process.assert_runs()
     _clean_up(plait_broker_process.address, namespace)
-    if broker._used_kafka:
+    if broker._used_default_namespace:
         _clean_up(plait_broker_process.address, "")
 
 
@@ -145,7 +160,7 @@ def _start(folder: Path) -> BrokerProcess:
     path = os.pathsep.join(part for part in (home, os.environ.get("PYTHONPATH", "")) if part)
     options = ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready)]
     options += ["--amqp", "127.0.0.1:0", "--max-record-bytes", "1MiB"]  # AMQP would raise the default
-    options += ["--kafka", "127.0.0.1:0"]
+    options += ["--kafka", "127.0.0.1:0", "--sqs", "127.0.0.1:0"]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *options],
@@ -162,7 +177,9 @@ def _start(folder: Path) -> BrokerProcess:
             raise RuntimeError(f"the broker for the tests did not start (code {code}):\n{_tail(log)}")
         time.sleep(READY_POLL_S)
     addresses = json.loads(ready.read_text())
-    return BrokerProcess(process, addresses["native"], log, addresses["amqp"], addresses["kafka"])
+    return BrokerProcess(
+        process, addresses["native"], log, addresses["amqp"], addresses["kafka"], addresses["sqs"]
+    )
 
 
 def _environment() -> dict[str, str]:
@@ -184,6 +201,7 @@ def _clean_up(address: str, namespace: str) -> None:
     from plait.client.address import parse_addresses
     from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
     from plait.wire.errors import InUse, NotFound, PlaitError
+    from plait.wire.exchanges import DeleteExchange, ListExchanges
     from plait.wire.messages import Delete, Listed, ListNames, Ok, read_result
     from plait.wire.permissions import DeleteNamespace
 
@@ -220,3 +238,10 @@ def _clean_up(address: str, namespace: str) -> None:
             core.request(DeleteNamespace(0, namespace), "delete")
             with suppress(InUse):  # a client of the test is still running
                 round_trip(connection)
+        else:  # SNS topics are exchanges
+            core.request(ListExchanges(0), "list")
+            [listed] = round_trip(connection)
+            for item in read_result(Listed, listed).items:
+                if item["name"] and not item["name"].startswith("amq."):  # which are built in
+                    core.request(DeleteExchange(0, item["name"], False), "delete")
+            round_trip(connection)

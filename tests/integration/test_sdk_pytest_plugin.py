@@ -6,9 +6,11 @@ import os
 import subprocess
 import sys
 import time
+from contextlib import closing
 from importlib.metadata import entry_points
 from pathlib import Path
 
+import boto3
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -127,3 +129,14 @@ def test_kafka_clients_start_each_test_with_no_topics(plait_broker: PlaitBroker,
     admin = AdminClient({"bootstrap.servers": plait_broker.kafka_address})
     assert admin.list_topics(timeout=30).topics == {}
     admin.create_topics([NewTopic("orders", 1)])["orders"].result(30)
+
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_aws_clients_start_each_test_with_no_queues_or_topics(plait_broker: PlaitBroker, run: int) -> None:
+    session = boto3.Session("test", "test", region_name="us-east-1")
+    sqs, sns = (session.client(service, endpoint_url=plait_broker.sqs_url) for service in ("sqs", "sns"))
+    with closing(sqs), closing(sns):
+        assert not sqs.list_queues().get("QueueUrls")
+        assert not sns.list_topics()["Topics"]
+        sqs.create_queue(QueueName="orders")
+        sns.create_topic(Name="events")
