@@ -4,11 +4,23 @@ from __future__ import annotations
 
 import boto3
 import pytest
+from botocore.awsrequest import AWSResponse
+from botocore.handlers import BUILTIN_HANDLERS
+
+ACCOUNT = "123456789012"
+
+
+def _caller_identity(**_):
+    """Answers in the client, because tests ask STS for the account in order to build ARNs."""
+    return AWSResponse("", 200, {}, None), {"Account": ACCOUNT}
+
+
+BUILTIN_HANDLERS.append(("before-call.sts.GetCallerIdentity", _caller_identity))
 
 
 @pytest.fixture
 def account_id():
-    return "123456789012"
+    return ACCOUNT
 
 
 @pytest.fixture(scope="session")
