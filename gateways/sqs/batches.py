@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from gateways.sqs.errors import AwsError
+from gateways.sqs.errors import SNS, AwsError
 from gateways.sqs.request import Request, Result
 
 ENTRIES_MAX = 10
@@ -18,6 +18,8 @@ def check_entry_ids(request: Request, ids: Sequence[str]) -> None:
         raise AwsError("EmptyBatchRequest", message)
     if len(ids) > ENTRIES_MAX:
         message = f"Maximum number of entries per request are {ENTRIES_MAX}. You have sent {len(ids)}."
+        if request.service == SNS:
+            message = "The batch request contains more entries than permissible."
         raise AwsError("TooManyEntriesInBatchRequest", message)
     for index, entry_id in enumerate(ids):
         if not _ENTRY_ID.fullmatch(entry_id):
@@ -27,7 +29,10 @@ def check_entry_ids(request: Request, ids: Sequence[str]) -> None:
                 "It can be at most 80 letters long.",
             )
         if ids.index(entry_id) < index:
-            raise AwsError("BatchEntryIdsNotDistinct", f"Id {entry_id} repeated.")
+            message = f"Id {entry_id} repeated."
+            if request.service == SNS:
+                message = "Two or more batch entries in the request have the same Id."
+            raise AwsError("BatchEntryIdsNotDistinct", message)
 
 
 def batch_result(request: Request, ids: Sequence[str], outcomes: Sequence[Result | Exception]) -> Result:

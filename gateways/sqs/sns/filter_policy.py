@@ -16,6 +16,8 @@ COMBINATIONS_MAX = 150
 LEVELS_MAX = 20
 """Maximum nesting of keys and `$or`."""
 NUMBER_MAX = 10**9
+DECIMALS = 5
+"""SNS compares numbers to this many digits after the decimal point."""
 WILDCARDS_MAX = 3
 """Maximum `*` in one pattern."""
 COMPARISONS = {"=": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
@@ -161,7 +163,8 @@ def _numeric(operand: Any) -> Test:
             raise PolicyInvalid("Bad numeric range: give the bottom with > or >=, then the top with < or <=")
         if operand[1] >= operand[3]:
             raise PolicyInvalid("Bottom must be less than top")
-    return lambda value: _is_number(value) and all(COMPARISONS[sign](value, bound) for sign, bound in bounds)
+    limits = [(COMPARISONS[sign], round(bound, DECIMALS)) for sign, bound in bounds]
+    return lambda value: _is_number(value) and all(test(round(value, DECIMALS), limit) for test, limit in limits)
 
 
 def _excluded(operand: Any) -> list[Test]:
