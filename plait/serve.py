@@ -141,6 +141,7 @@ def serve(settings: Settings) -> int:
 def plan_startup(settings: Settings) -> StartupPlan:
     """Validate the settings before anything starts. Raises SettingsError."""
     addresses, secret = find_addresses(settings), cluster_secret(settings)
+    _check_distinct(addresses)
     client, peer = client_certificate(settings), peer_certificate(settings)
     peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
     tls = client is not None
@@ -154,6 +155,15 @@ def plan_startup(settings: Settings) -> StartupPlan:
     return StartupPlan(
         addresses, secret, warnings, descriptor_budget(), client, peer, admin_password_hash(settings)
     )
+
+
+def _check_distinct(addresses: Addresses) -> None:
+    """Raise SettingsError if two client listeners, or one and the HTTP listener, have the same address."""
+    owners: dict[Address, str] = {}
+    for name, address in {**addresses.clients, HTTP: addresses.http}.items():
+        if address is not None and address[1] and (other := owners.setdefault(address, name)) != name:
+            flags = " and ".join(f"--{each.replace('_', '-')}" for each in (other, name))
+            raise SettingsError(f"{flags} both use {join_address(*address)}; give one of them another address")
 
 
 def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
