@@ -23,6 +23,7 @@ class Authenticator:
     def authenticate(self, request: Request) -> Awaitable[None] | None:
         """Set the request's `principal` and `broker`, or return a coroutine that does. Raises AwsError."""
         if not self._auth.required:
+            _refuse_web_pages(request)
             request.principal, request.broker = ANONYMOUS, self._anonymous
             return None
         http = request.http
@@ -65,3 +66,15 @@ class Authenticator:
         principal = Principal(user)
         opened = self._sessions[user] = principal, self._node.session(principal, "")
         return opened
+
+
+def _refuse_web_pages(request: Request) -> None:
+    """A page can make a browser send a form or a URL to any port, but cannot add Authorization without CORS."""
+    headers = request.http.headers
+    if b"authorization" not in headers and (
+        b"origin" in headers or headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")
+    ):
+        raise AwsError(
+            "MissingAuthenticationToken",
+            "The request comes from a web page and has no Authorization header. Send it with an AWS SDK.",
+        )

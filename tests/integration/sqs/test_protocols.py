@@ -98,3 +98,21 @@ def test_shutdown_ends_long_polls_with_a_retriable_error(tmp_path, name):
         with connection.getresponse() as response:
             assert response.status == 503
         assert node.process.wait(30) == 0
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"Origin": "https://example.com"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"Sec-Fetch-Site": "cross-site"}, 403),
+        ({"Sec-Fetch-Site": "same-site"}, 403),
+        ({"Sec-Fetch-Site": "none"}, 200),
+        ({"Origin": "https://example.com", "Authorization": "any"}, 200),
+    ],
+)
+def test_unsigned_requests_from_web_pages_are_refused(connection, sqs, name, headers, status):
+    form = {"Content-Type": "application/x-www-form-urlencoded"}
+    connection.request("POST", "/", f"Action=CreateQueue&QueueName={name}", form | headers)
+    assert connection.getresponse().status == status
+    assert ("QueueUrls" in sqs.list_queues(QueueNamePrefix=name)) == (status == 200)
