@@ -65,7 +65,7 @@ class Definitions:
             case Unbind():
                 return self.exchanges.unbind(command)
             case ConfigureFanout():
-                if command.queue:
+                if command.queue and command.create:
                     self._check_destination(command.host, command.queue)
                 return self.exchanges.configure_fanout(command)
         self.hosts.find(command.host)

@@ -156,7 +156,7 @@ class Exchanges:
         return True
 
     def configure_fanout(self, command: ConfigureFanout) -> bool:
-        """The caller checks that the queue exists.
+        """The caller checks that the queue of a new binding exists.
 
         Raises NotFound, NameInvalid, AlreadyExists, BadRequest or LimitReached.
         """
@@ -178,8 +178,12 @@ class Exchanges:
         return changed
 
     def drop_queue(self, name: str) -> None:
-        """Remove the bindings to a deleted queue or topic."""
-        self._remove_bindings(self.bindings.to_queue(name))
+        """Remove the bindings to a deleted queue or topic, except SNS subscriptions: those with attributes."""
+        self._remove_bindings(
+            each
+            for each in self.bindings.to_queue(name)
+            if not (each.is_plain and self.attributes.get((each.host, each.source, name)))
+        )
 
     def drop_host(self, host: str) -> None:
         """Remove the exchanges and bindings of a deleted virtual host."""

@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from gateways.common.http.messages import HttpRequest, HttpResponse
-from gateways.sqs import json_protocol, metrics, query_protocol, xml_responses
+from gateways.sqs import json_protocol, query_protocol, xml_responses
 from gateways.sqs.auth import Authenticator
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.query_protocol import Form
@@ -31,7 +31,7 @@ class Route:
 
 class Dispatcher:
     def __init__(self, context: Context, handlers: Mapping[str, Handlers]) -> None:
-        self.counters = metrics.Counters()
+        self.counters = context.metrics
         self._context = context
         self._authenticator = Authenticator(context)
         self._routes = {

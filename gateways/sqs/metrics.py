@@ -9,12 +9,16 @@ from node.monitoring.prometheus import Metric, Page
 
 REQUESTS = Metric("sqs_requests_total", "counter", "SQS and SNS requests.", ("service", "action"))
 ERRORS = Metric("sqs_errors_total", "counter", "SQS and SNS requests answered with an error.", ("code",))
+UNDELIVERABLE = Metric(
+    "sqs_undeliverable_total", "counter", "SNS copies for subscriptions whose queue does not exist.", ("outcome",)
+)
 
 
 @dataclass(slots=True)
 class Counters:
     requests: Counter[tuple[str, str]] = field(default_factory=Counter)
     errors: Counter[str] = field(default_factory=Counter)
+    undeliverable: Counter[str] = field(default_factory=Counter)
 
 
 def put(page: Page, counters: Counters) -> None:
@@ -22,3 +26,5 @@ def put(page: Page, counters: Counters) -> None:
         page.put(REQUESTS, count, service, action)
     for code, count in counters.errors.items():
         page.put(ERRORS, count, code)
+    for outcome, count in counters.undeliverable.items():
+        page.put(UNDELIVERABLE, count, outcome)

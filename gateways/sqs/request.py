@@ -16,6 +16,7 @@ from gateways.common.counters import ListenerCounters
 from gateways.common.http.messages import HttpRequest
 from gateways.sqs.addresses import ACCOUNT, DEFAULT_REGION
 from gateways.sqs.errors import SQS, AwsError, translate
+from gateways.sqs.metrics import Counters
 from node.broker import Broker, BrokerSession
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise
@@ -51,6 +52,7 @@ class Context:
     scheme: str
     address: str = ""
     """The listener's HOST:PORT, for requests without a Host header."""
+    metrics: Counters = field(default_factory=Counters)
     _states: dict[object, Any] = field(default_factory=dict)
 
     def state(self, kind: Callable[[Context], S]) -> S:

@@ -21,7 +21,7 @@ from gateways.sqs.sns.filter_policy import compile_policy
 from gateways.sqs.sns.notification import Content, Notification, missing_group, notification_of
 from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
-from node.broker.access.fanouts import Subscriber
+from node.broker.access.fanouts import Orphan, Subscriber
 from plait.wire import delivery
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
@@ -49,6 +49,7 @@ class Topic(NamedTuple):
     name: str
     attributes: Mapping[str, str]
     subscribers: list[Subscriber]
+    orphans: list[Orphan]
 
     @property
     def max_message_bytes(self) -> int:
@@ -97,7 +98,10 @@ async def _topic(request: Request, arn: str) -> Topic:
         attributes = fanouts.attributes(name)
     except NotFound:  # this node may not have heard of it yet
         _, attributes = await through_failover(request, lambda: find_topic(request, arn))
-    return Topic(name, attributes, fanouts.subscribers(name))
+    if orphans := fanouts.orphans(name):  # this node may not have heard that a queue is back
+        _, attributes = await through_failover(request, lambda: find_topic(request, arn))
+        orphans = fanouts.orphans(name)
+    return Topic(name, attributes, fanouts.subscribers(name), orphans)
 
 
 async def _send_all(request: Request, topic: Topic, contents: list[Content]) -> list[Result | Exception]:
@@ -117,13 +121,17 @@ def _send(request: Request, topic: Topic, notification: Notification) -> tuple[R
     result = {"MessageId": notification.message_id}
     if notification.dedup_id:
         result["SequenceNumber"] = notification.sequence_number = request.context.state(Sequence).next()
-    copies = [
-        _copy(request, topic, notification, each) for each in topic.subscribers if _accepts(each, notification)
-    ]
-    return result, request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
+    orphans = [each for each in topic.orphans if _accepts(each, notification)]
+    receivers = [each for each in topic.subscribers if _accepts(each, notification)]
+    receivers += [Subscriber(name, target, attributes) for name, target, attributes in orphans if target]
+    copies = [_copy(request, topic, notification, each) for each in receivers]
+    stored = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
+    for each in orphans:
+        request.context.metrics.undeliverable["dead-lettered" if each.dead_letter else "dropped"] += 1
+    return result, stored
 
 
-def _accepts(subscriber: Subscriber, notification: Notification) -> bool:
+def _accepts(subscriber: Subscriber | Orphan, notification: Notification) -> bool:
     policy = compile_policy(subscriber.attributes.get(FILTER, ""), True)
     if policy is None:
         return True
@@ -149,7 +157,7 @@ def _copy(
 
 def _fifo_headers(topic: Topic, subscriber: Subscriber, message: Message) -> list[tuple[str, bytes]]:
     """Each queue deduplicates for the topic, so a retry after a partial failure stores only the missing copies."""
-    if subscriber.name.endswith(FIFO_SUFFIX):
+    if subscriber.topic.name.endswith(FIFO_SUFFIX):
         stored = getattr(subscriber.topic.settings, "attributes", None) or {}
         queue = {
             "FifoQueue": "true",

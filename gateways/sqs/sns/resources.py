@@ -87,7 +87,7 @@ def json_object(text: str) -> dict[str, Any] | None:
 
 
 def policy(name: str, value: str) -> str:
-    """Check a policy that is stored but has no effect."""
+    """Check that a policy is empty or a JSON object."""
     if value and json_object(value) is None:
         raise invalid(f"Attributes Reason: {name}: failed to parse JSON. It must be an object.")
     return value

@@ -10,7 +10,7 @@ import msgspec
 from gateways.sqs.addresses import ACCOUNT, arn_resource
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.failover import retrying
-from gateways.sqs.queue import FIFO_SUFFIX
+from gateways.sqs.queue import FIFO_SUFFIX, lookup
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.filter_policy import PolicyInvalid, compile_policy
 from gateways.sqs.sns.resources import (
@@ -25,6 +25,7 @@ from gateways.sqs.sns.resources import (
     subscription_arn,
     subscription_id,
 )
+from node.broker.access.fanouts import DEAD_LETTER
 from node.broker.exchanges import BindingInfo
 from plait.wire.errors import LimitReached, NotFound
 
@@ -32,6 +33,7 @@ RAW = "RawMessageDelivery"
 """Always stored by Subscribe. A binding that another protocol made lacks it, and gets raw messages."""
 FILTER = "FilterPolicy"
 SCOPE = "FilterPolicyScope"
+REDRIVE = "RedrivePolicy"
 BODY_SCOPE, ATTRIBUTES_SCOPE = "MessageBody", "MessageAttributes"
 
 
@@ -63,15 +65,18 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
     if params.protocol != SQS:
         raise invalid(f"Protocol Reason: {params.protocol:.100} is not supported; subscribe a queue with sqs")
     queue = arn_resource(params.endpoint, SQS)
-    if queue is None or request.broker.topology.topic(queue) is None:
+    if queue is None:
         raise invalid("SQS endpoint ARN")
+    if request.broker.topology.topic(queue) is None:
+        raise invalid(f"SQS endpoint ARN Reason: queue {queue:.300} does not exist; create it first")
     if queue.endswith(FIFO_SUFFIX) and not topic.endswith(FIFO_SUFFIX):
         raise invalid(
             "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
         )
     given = _checked(params.attributes, {})
+    attributes = {RAW: "false"} | given | _dead_letter(request, topic, given)
     try:
-        await request.broker.fanouts.configure(topic, {RAW: "false"} | given, queue=queue, create=True).wait()
+        await request.broker.fanouts.configure(topic, attributes, queue=queue, create=True).wait()
     except LimitReached as error:
         raise AwsError("SubscriptionLimitExceeded", error.message) from None
     current = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE, **request.broker.fanouts.bindings(topic).get(queue, {})}
@@ -101,12 +106,14 @@ async def get_subscription_attributes(request: Request, params: SubscriptionPara
     attributes = {"PendingConfirmation": "false", "ConfirmationWasAuthenticated": "true", RAW: "true"}
     if FILTER in stored:
         attributes[SCOPE] = ATTRIBUTES_SCOPE
-    return {"Attributes": {**_summary(request, topic, queue), **attributes, **stored}}
+    attributes |= {name: value for name, value in stored.items() if name != DEAD_LETTER}
+    return {"Attributes": _summary(request, topic, queue) | attributes}
 
 
 async def set_subscription_attributes(request: Request, params: SetSubscriptionAttributes) -> Result:
     topic, queue, stored = await _find(request, params)
     changes = _checked({params.attribute_name: params.attribute_value}, stored)
+    changes |= _dead_letter(request, topic, changes)
     await request.broker.fanouts.configure(topic, changes, queue=queue).wait()
     return {}
 
@@ -119,7 +126,7 @@ def _checked(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, 
             changes[name] = boolean(name, value)
         elif name == SCOPE:
             changes[name] = one_of(name, value, ATTRIBUTES_SCOPE, BODY_SCOPE)
-        elif name in ("DeliveryPolicy", "RedrivePolicy"):
+        elif name in ("DeliveryPolicy", REDRIVE):
             changes[name] = policy(name, value) or None
         elif name != FILTER:
             raise invalid(f"AttributeName Reason: {name:.100} is not supported, or cannot be changed")
@@ -131,6 +138,23 @@ def _checked(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, 
     if FILTER in given:
         changes[FILTER] = None if compiled is None else given[FILTER]
     return changes
+
+
+def _dead_letter(request: Request, topic: str, changes: Mapping[str, str | None]) -> dict[str, str | None]:
+    """Check a RedrivePolicy among `changes`, and return the attribute that names its queue."""
+    if REDRIVE not in changes:
+        return {}
+    document = json_object(changes[REDRIVE] or "")
+    if not document:
+        return {DEAD_LETTER: None}
+    queue = arn_resource(str(document.get("deadLetterTargetArn")), SQS)
+    if queue is None:
+        raise invalid(f"{REDRIVE}: deadLetterTargetArn must be the ARN of a queue")
+    if lookup(request.broker, queue) is None:
+        raise invalid(f"{REDRIVE}: queue {queue:.300} does not exist; create it first")
+    if queue.endswith(FIFO_SUFFIX) and not topic.endswith(FIFO_SUFFIX):
+        raise invalid(f"{REDRIVE}: {queue} is a FIFO queue; use a standard queue for a standard topic")
+    return {DEAD_LETTER: queue}
 
 
 def _is_same(current: str | None, given: str | None) -> bool:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import Exchange
 from node.broker.access.control import RIGHTS, Right
-from node.broker.access.exchange_router import find_destinations, find_exchange
+from node.broker.access.exchange_router import existing, find_destinations, find_exchange
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
@@ -20,6 +20,9 @@ from plait.wire.errors import NotFound
 from plait.wire.exchanges import PREDECLARED
 from replication.runtime.actor import Promise
 
+DEAD_LETTER = "dead_letter"
+"""The attribute of a binding that names the queue for its copies while the bound queue does not exist."""
+
 
 class Subscriber(NamedTuple):
     name: str
@@ -27,6 +30,14 @@ class Subscriber(NamedTuple):
     topic: Topic
     attributes: Mapping[str, str]
     """The attributes of its binding."""
+
+
+class Orphan(NamedTuple):
+    """A binding whose queue was deleted."""
+
+    name: str
+    dead_letter: Topic | None
+    attributes: Mapping[str, str]
 
 
 class SessionFanouts:
@@ -46,6 +57,8 @@ class SessionFanouts:
         """
         self._exchanges.require("read" if queue else "configure", name)
         key = queue and self._guard.key("write", queue)
+        if dead_letter := attributes.get(DEAD_LETTER):
+            attributes = {**attributes, DEAD_LETTER: self._guard.key("write", dead_letter)}
         return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
 
     def names(self, rights: Sequence[Right] = RIGHTS) -> list[str]:
@@ -83,8 +96,20 @@ class SessionFanouts:
             for topic in (found.topics if found else ())
         ]
 
+    def orphans(self, name: str) -> list[Orphan]:
+        """List the bindings that `subscribers` leaves out because their queue is missing. Raises NotFound."""
+        self._exchanges.require("write", name)
+        host, table, catalogue = self._find(name).host, self._definitions.exchanges, self._guard.catalogue
+        orphans = []
+        for each in table.bindings.from_exchange(host, name):
+            if each.is_plain and catalogue.topic(each.destination) is None:
+                attributes = table.attributes.get((host, name, each.destination))
+                target = next(iter(existing(catalogue, [attributes.get(DEAD_LETTER, "")])), None)
+                orphans.append(Orphan(self._guard.names.unqualify(each.destination), target, attributes))
+        return orphans
+
     def publish(self, name: str, copies: Sequence[tuple[Subscriber, bytes, Headers]], client: str) -> Promise[int]:
-        """Store a value and headers for some of `subscribers(name)`, with the outcomes of `exchanges.publish`."""
+        """Store a value and headers for subscribers or orphans' dead-letter queues, like `exchanges.publish`."""
         self._exchanges.require("write", name)
         messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
         return self._broker.exchange_publisher.publish_each(name, messages, client)

@@ -9,6 +9,8 @@ from botocore.exceptions import ClientError
 
 from tests.integration.sqs.broker import running_broker
 from tests.integration.sqs.test_auth import client_of, new_user
+from tests.integration.sqs.test_protocols import metric
+from tests.integration.sqs.test_redrive import wait_for
 from tests.integration.test_authentication import ADMIN, password_flags
 
 FIFO = {"FifoTopic": "true", "ContentBasedDeduplication": "true"}
@@ -126,6 +128,7 @@ def test_topic_lifecycle_and_tags(sns, sqs, name):
     attributes = sns.get_topic_attributes(TopicArn=topic)["Attributes"]
     assert (attributes["DisplayName"], attributes["SubscriptionsConfirmed"]) == ("Orders", "1")
     sqs.delete_queue(QueueUrl=url)
+    sns.unsubscribe(SubscriptionArn=arn)
     assert code(sns.get_subscription_attributes, SubscriptionArn=arn) == "NotFound"
 
     sns.delete_topic(TopicArn=topic)
@@ -133,6 +136,32 @@ def test_topic_lifecycle_and_tags(sns, sqs, name):
     assert code(sns.publish, TopicArn=topic, Message="m") == "NotFound"
     sns.create_topic(Name=name)
     assert sns.list_tags_for_resource(ResourceArn=topic)["Tags"] == []
+
+
+def redrive_to(queue):
+    return json.dumps({"deadLetterTargetArn": f"arn:aws:sqs:us-east-1:123456789012:{queue}"})
+
+
+def test_subscription_outlives_its_queue(broker, sns, sqs, name):
+    def counts():
+        outcomes = "dropped", "dead-lettered"
+        return [metric(broker, f'sqs_undeliverable_total{{outcome="{each}"}}') for each in outcomes]
+
+    topic, dead = sns.create_topic(Name=name)["TopicArn"], sqs.create_queue(QueueName=f"{name}-dead")["QueueUrl"]
+    url, arn = subscribed(sns, sqs, topic, name, RawMessageDelivery="true")
+    dropped, dead_lettered = counts()
+    sqs.delete_queue(QueueUrl=url)
+    sns.publish(TopicArn=topic, Message="dropped")
+    change = {"SubscriptionArn": arn, "AttributeName": "RedrivePolicy"}
+    for bad in (redrive_to(f"{name}-missing"), '{"deadLetterTargetArn": 1}'):
+        assert code(sns.set_subscription_attributes, **change, AttributeValue=bad) == "InvalidParameter"
+    sns.set_subscription_attributes(**change, AttributeValue=redrive_to(f"{name}-dead"))
+    sns.publish(TopicArn=topic, Message="dead letter")
+    sqs.create_queue(QueueName=name)
+    sns.publish(TopicArn=topic, Message="delivered")
+    assert (bodies(sqs, url), bodies(sqs, dead)) == (["delivered"], ["dead letter"])
+    wait_for(lambda: counts() == [dropped + 1, dead_lettered + 1])  # the metrics page is cached
+    assert "dead_letter" not in sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]
 
 
 def test_invalid_requests_change_nothing(sns, sqs, name):
@@ -191,6 +220,11 @@ def test_each_action_needs_its_right(tmp_path):
             "create_topic": {"Name": "t"},
             "delete_topic": {"TopicArn": topic},
         }
+        with client_of(node, key) as sqs:
+            sqs.create_queue(QueueName="dead")
+        with client_of(node, new_user(admin, read="*", write="q"), "sns") as sns:
+            redrive = {"AttributeName": "RedrivePolicy", "AttributeValue": redrive_to("dead")}
+            assert code(sns.set_subscription_attributes, SubscriptionArn=arn, **redrive) == "AuthorizationError"
         describe, listing = "get_topic_attributes", "list_subscriptions_by_topic"
         for rights, allowed in [
             ({"read": "other"}, []),

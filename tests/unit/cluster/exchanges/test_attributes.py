@@ -43,7 +43,7 @@ def test_random_commands_match_a_model_across_snapshots(seed):
         elif queue and step < 0.85:
             apply(catalogue, DeleteTopic(queue, 0, 0))
             queues.discard(queue)
-            model = {key: value for key, value in model.items() if key[1] != queue}
+            model = {key: value for key, value in model.items() if key[1] != queue or value}
         elif queue:
             apply(catalogue, CreateTopic("queue", queue, {}, 0))
             queues.add(queue)
