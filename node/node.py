@@ -562,6 +562,10 @@ class Node:
             self.replicas.apply_settings(result.value.topic_id)
         elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
             self._announcements.forget(result.value.groups)
+        if result is None:
+            self.replicas.on_target_changed(None)
+        elif isinstance(result.command, CreateTopic | DeleteTopic) and isinstance(result.value, Topic):
+            self.replicas.on_target_changed(result.value.name)
         self.replicas.on_catalogue_change(result)
         if result is None or isinstance(result.command, AccountCommand):
             self.broker.auth.on_users_changed()

@@ -29,6 +29,7 @@ from cluster.model.commands import (
     SetLiveness,
 )
 from cluster.model.subscription_commands import SubscriptionCommand
+from cluster.model.topic_settings import keeps_unmoved
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import CoordinatorRegistry
 from node.groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
@@ -307,6 +308,14 @@ class Replicas:
                 for partition in local.partitions.values():
                     if (partition.topic.settings, partition.topic.groups) != (topic.settings, topic.groups):
                         partition.apply_settings(topic)
+
+    def on_target_changed(self, name: str | None) -> None:
+        """Reconfigure the queues whose rules depend on whether dead-letter queue `name` exists. None means any."""
+        for local in self._topics.values():
+            for partition in local.partitions.values():
+                settings = partition.topic.settings
+                if settings.dead_letter and name in (None, settings.dead_letter) and keeps_unmoved(settings):
+                    partition.apply_settings(partition.topic)
 
     async def _reconcile_partition(self, local: _LocalTopic, number: int, group_id: int) -> None:
         """Open, replace or close the local replica of one partition to match its assignment."""

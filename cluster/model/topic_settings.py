@@ -282,6 +282,15 @@ Settings = TopicSettings | QueueSettings
 _CLASSES: dict[Kind, type[TopicSettings] | type[QueueSettings]] = {"topic": TopicSettings, "queue": QueueSettings}
 
 
+KEEPS_UNMOVED = "sqs.KeepsUnmoved"
+"""The queue attribute that `keeps_unmoved` reads. Setting or removing an SQS RedrivePolicy stores it."""
+
+
+def keeps_unmoved(settings: Settings) -> bool:
+    """Return whether messages at `max_deliveries` stay in the queue if its dead-letter queue is gone or unset."""
+    return isinstance(settings, QueueSettings) and KEEPS_UNMOVED in (settings.attributes or ())
+
+
 def has_dead_letter_target(settings: Settings) -> bool:
     """Return whether a dead-letter queue or exchange is set."""
     routed = isinstance(settings, QueueSettings) and settings.dead_letter_exchange is not None

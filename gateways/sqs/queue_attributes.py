@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.model.topic_settings import LEASE_MS_MIN, settings_to_mapping
+from cluster.model.topic_settings import KEEPS_UNMOVED, LEASE_MS_MIN, settings_to_mapping
 from gateways.sqs.errors import AwsError
 from gateways.sqs.queue import MESSAGE_BYTES_MAX, WAIT_S_MAX, SqsQueue
 from gateways.sqs.redrive_policy import ALLOW_POLICY, check_allow_policy, redrive_policy, redrive_settings
@@ -62,6 +62,8 @@ class Attributes:
         settings |= {setting: int(values[name]) * 1_000 for name, setting in _SETTINGS.items() if name in values}
         if settings.get("lease_ms") == 0:
             settings["lease_ms"] = LEASE_MS_MIN
+        if self.redrive:
+            settings["attributes"][KEEPS_UNMOVED] = "true"
         return settings | self.redrive
 
     def differences(self, queue: SqsQueue) -> list[str]:

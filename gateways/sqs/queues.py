@@ -152,7 +152,7 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
         status = await request.broker.declared.status(queue.name, "").wait()
         if status is None:
             raise no_such_queue()
-        counts = status.ready - status.delayed, status.leased, status.delayed
+        counts = status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
         values |= zip(_COUNTS, map(str, counts), strict=True)
     values = {name: text for name, text in values.items() if name in wanted or "All" in wanted}
     return {"Attributes": values} if values else {}

@@ -41,6 +41,8 @@ class QueueStatus:
     leased: int = 0
     delayed: int = 0
     """The part of `ready` that waits for a delay to end."""
+    dead_letters: int = 0
+    """Messages that wait to move to the dead-letter queue. They are not part of `ready`."""
 
 
 class DeclaredQueues:
@@ -108,7 +110,8 @@ class DeclaredQueues:
         ready, consumers = sum(each.ready for each in counts), max(each.consumers for each in counts)
         leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
         settings = settings_to_mapping(topic.settings)
-        return QueueStatus(topic.topic_id, topic.kind, settings, ready, consumers, leased, delayed)
+        dead_letters = sum(each.dead_letters for each in counts)
+        return QueueStatus(topic.topic_id, topic.kind, settings, ready, consumers, leased, delayed, dead_letters)
 
     async def _delete(self, name: str, topic_id: int, if_empty: bool) -> bool:
         topic = self._metadata.catalogue.topic_by_id(topic_id)

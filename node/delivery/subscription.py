@@ -563,6 +563,14 @@ class SharedSubscription:
                 count += high - low + 1
         return count
 
+    def requeue_dead_letters(self, first: int, last: int) -> None:
+        """Make the dead-letter-pending records in first..last deliverable, without priority, group or TTL."""
+        for low, high, state in self.window.states.within(first, last):
+            if state.kind == DEAD_LETTER_PENDING:
+                self.history.record(REQUEUED, low, high, state)
+                self.window.leave(low, high, state)
+                self.window.enter(low, high, state.with_kind(RETURNED))
+
     def drop(self, log_time_ms: int, last: int, first: int = 0, leased: bool = False) -> int:
         """Discard the records in first..last without an ack, and return their number.
 

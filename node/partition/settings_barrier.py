@@ -13,8 +13,8 @@ from typing import Any
 
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE
-from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
+from cluster.model.features import ACCOUNTING_FEATURE, ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE
+from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, keeps_unmoved
 from node.delivery.record_state import Rules
 from node.groups.controlled_shutdown import choose_successor
 from node.partition.context import PartitionContext
@@ -86,6 +86,9 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     features = context.features()
     has_dead_letter_queue = has_dead_letter_target(settings)
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
+    keeps = keeps_unmoved(settings) and features >= ACCOUNTING_FEATURE
+    if keeps and settings.dead_letter and context.topic(settings.dead_letter) is None:
+        rules = rules._replace(max_deliveries=0)
     commands: list[list[Any]] = []
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= ATTRIBUTES_FEATURE:
         commands.append([Command.CONFIGURE, QUEUE_SUBSCRIPTION, list(rules)])
@@ -93,5 +96,5 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     if (
         commands or target != outbox.target.queue or (outbox.has_head and not target)
     ) and features >= EXTENDED_OPERATIONS_FEATURE:
-        commands.append([Command.SET_DEAD_LETTER_TARGET, target, version])
+        commands.append([Command.SET_DEAD_LETTER_TARGET, target, version, *([True] if keeps else ())])
     return commands

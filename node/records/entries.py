@@ -102,8 +102,9 @@ class Command(IntEnum):
     below `until`. Passes older than `before_ms` may be forgotten.
     """
     SET_DEAD_LETTER_TARGET = 30
-    """(queue, catalogue version): set the dead-letter queue. An empty name discards a chunk of the outbox. The
-    version also covers an accompanying CONFIGURE.
+    """(queue, catalogue version[, requeue]): set the dead-letter queue. An empty name discards a chunk of the
+    outbox, but with `requeue` (feature level 6) returns the records that reached `max_deliveries` to the queue.
+    The version also covers an accompanying CONFIGURE.
     """
     ATTACH = 31
     """(consumer, exclusive): register a consumer of the queue (node/state/queue_usage.py)."""

@@ -22,6 +22,8 @@ class QueueCounts(NamedTuple):
     leased: int = 0
     delayed: int = 0
     """The part of `ready` that waits for a delay to end."""
+    dead_letters: int = 0
+    """Records that wait to move to the dead-letter queue. They are not part of `ready`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,4 +53,5 @@ def _count(partition: Partition) -> QueueCounts:
     leased = window.leased_count + dispatcher.soft.records(QUEUE_SUBSCRIPTION)
     ready = max(0, state.backlog_records() - leased)
     consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
-    return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, min(ready, window.counts[DELAYED]))
+    delayed = min(ready, window.counts[DELAYED])
+    return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, delayed, state.outbox.records)

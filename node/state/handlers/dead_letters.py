@@ -6,6 +6,7 @@ from typing import Any
 
 from node.delivery.discard_counts import DEAD_LETTER_CYCLE, DEAD_LETTER_UNROUTABLE, DEAD_LETTER_UNSET
 from node.delivery.history import DISCARDED
+from node.delivery.record_state import DELIVERIES
 from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.handlers.interface import State
 from node.state.routed_dead_letters import OutboxEntry, Route, RoutedRange
@@ -15,14 +16,23 @@ DISCARD_RUNS_MAX = 100
 """Maximum offset ranges of pending dead letters discarded per command once the dead-letter queue is unset."""
 
 
-def set_target(state: State, _: int, log_time_ms: int, queue: str, version: int = 0) -> None:
-    """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters."""
+def set_target(
+    state: State, _: int, log_time_ms: int, queue: str, version: int = 0, requeue: bool = False
+) -> None:
+    """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters.
+
+    With `requeue`, those that reached `max_deliveries` become deliverable again instead.
+    """
     state.outbox.set_target(queue, version)
     shared, budget = state.shared.get(QUEUE_SUBSCRIPTION), DISCARD_RUNS_MAX
     while shared is not None and state.outbox.has_head and not state.outbox.target.queue and budget > 0:
+        keep = requeue and state.outbox.head().reason == DELIVERIES
         dropped = state.outbox.pop()
         budget -= shared.cost(*dropped)
-        shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
+        if keep:
+            shared.requeue_dead_letters(*dropped)
+        else:
+            shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
 def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int) -> None:

@@ -222,3 +222,36 @@ def test_rate_limited_task_covers_every_partition_of_a_native_queue(broker, sqs,
         task = ended_task(sqs, dead.name)
         assert (task["ApproximateNumberOfMessagesMoved"], task["ApproximateNumberOfMessagesToMove"]) == (30, 30)
         assert dead.redrive_status().moved == 30
+
+
+@pytest.mark.parametrize("suffix", ["", ".fifo"])
+def test_messages_stay_receivable_while_the_dead_letter_queue_is_missing(sqs, name, suffix):
+    url, dead = pair(sqs, name + suffix)
+    sqs.delete_queue(QueueUrl=dead)
+    send(sqs, url, 1, MessageGroupId="g")
+    for count in "123":
+        [message] = receive(sqs, url, 1)
+        assert message["Attributes"]["ApproximateReceiveCount"] == count
+        release(sqs, url, [message])
+        assert backlog(sqs, url) == 1
+    create(sqs, f"dead-{name}{suffix}")
+    release(sqs, url, receive(sqs, url, 1))
+    assert receive(sqs, dead, 1)[0]["MessageId"] == message["MessageId"]
+
+
+@pytest.mark.parametrize("suffix", ["", ".fifo"])
+def test_removing_the_policy_requeues_messages_that_could_not_move(broker, sqs, name, suffix):
+    name += suffix
+    with broker.native() as client:
+        client.queue(f"dead-{name}", max_backlog_records=1).publish(b"fills the queue")
+    url = create(sqs, name, RedrivePolicy=policy(f"dead-{name}"))
+    send(sqs, url, 3, MessageGroupId="g")
+    release(sqs, url, receive(sqs, url, 3))
+    assert not sqs.receive_message(QueueUrl=url).get("Messages")
+    assert backlog(sqs, url) == 3
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": ""})
+    messages = receive(sqs, url, 3)
+    assert [each["Body"] for each in messages] == ["0", "1", "2"]
+    for each in messages:
+        sqs.delete_message(QueueUrl=url, ReceiptHandle=each["ReceiptHandle"])
+    assert backlog(sqs, url) == 0
