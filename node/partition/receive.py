@@ -30,6 +30,8 @@ ATTEMPTS_REMEMBERED = 1_000
 """How many retried or cancelled requests a leader remembers, in order to refuse their earlier attempts."""
 RECHECK_MS = 100
 """Interval at which the leader checks requests that are in progress. Idle long polls need no check."""
+TIMEOUT_STEP_MS = 100
+"""While long polls are parked, timeouts are rounded up to a multiple of this, so that one turn ends many."""
 GRACE_MS = 1_000
 """How long a request may outlast its wait while records are still being filtered or read from disk."""
 _UNSEEN = Loss(Blame.NONE, *NOTHING_DELIVERED)
@@ -231,8 +233,9 @@ class ReceiveHandler:
                 self._unpark(owner)
                 self._schedule_turn()
         if (first := self._parked.first_deadline()) is not None:
-            due.append(first[0])
-        self.next_ms = min(due, default=None)
+            self.next_ms = -(-min([first[0], *due]) // TIMEOUT_STEP_MS) * TIMEOUT_STEP_MS
+        else:
+            self.next_ms = min(due, default=None)
 
     def _unpark(self, owner: str) -> None:
         if (waiting := self._parked.pop(owner)) is not None:
