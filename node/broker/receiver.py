@@ -202,7 +202,8 @@ class _Request:
         self._subscription = subscription
         self._options = options
         self._owner = owner
-        self._deadline_ns = clock.monotonic_ns() + options.wait_ms * NS_PER_MS
+        # The RPCs hold this function, so a method would form a reference cycle.
+        self._wait_left_ms = partial(_left_ms, clock, clock.monotonic_ns() + options.wait_ms * NS_PER_MS)
         self._runs: dict[int, list[LeasedRun]] = {}
         self._times: dict[int, Sequence[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
@@ -217,7 +218,7 @@ class _Request:
             return self._result()
 
         self._asked[0] = None
-        call = self._call(0, *self._room(), wait=True)
+        call = self._call(0, min(self._options.max_records, RECEIVE_RECORDS_MAX), RECEIVE_BYTES, wait=True)
         call.then(lambda _: self._on_failure() if call.error is not None else None)
         return map_result(call, received)
 
@@ -298,9 +299,6 @@ class _Request:
         if result.runs:
             self._runs[partition], self._times[partition] = result.runs, result.times
 
-    def _wait_left_ms(self) -> int:
-        return max(0, -((self._clock.monotonic_ns() - self._deadline_ns) // NS_PER_MS))
-
     def _room(self) -> tuple[int, int]:
         """Return how many more (records, bytes) the request may lease."""
         runs = [leased.run for each in self._runs.values() for leased in each]
@@ -337,6 +335,10 @@ def _settle_until_applied(
 ) -> Promise[None]:
     command = settle_command(subscription, action, 0, items)
     return router.call_until_applied(groups[partition], SettleLeasesRpc(command))
+
+
+def _left_ms(clock: Clock, deadline_ns: int) -> int:
+    return max(0, -((clock.monotonic_ns() - deadline_ns) // NS_PER_MS))
 
 
 def _has_suspect(runs: Sequence[LeasedRun]) -> bool:

@@ -6,7 +6,7 @@ state, on any leader, and gets the same records again instead of new ones.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -151,26 +151,13 @@ class ReceiveHandler:
         self._unpark(owner)
         if (earlier := self._waiting.pop(owner, None)) is not None:
             earlier.request.promise.reject(_ended_error())
-
-        def deliver(runs: list[LeasedRun]) -> None:
-            waiting.collect(runs)
-            self._schedule_turn()
-
-        def on_closed(error: PlaitError) -> None:
-            self._parked.pop(owner)
-            self._waiting.pop(owner, None)
-            request.promise.reject(error)
-
-        def on_abandoned() -> None:
-            self._unpark(owner)
-            self._schedule_turn()
-
+        deliver, on_closed = partial(self._deliver, owner), partial(self._on_closed, request)
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
         consumer.whole_groups = request.whole_groups
-        waiting = self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
+        self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
         shared.gaps = self._state.compaction
         self._dispatcher.add(consumer, shared)
-        request.promise.when_abandoned(on_abandoned)
+        request.promise.when_abandoned(partial(self._wake, owner))
 
     def cancel(self, request: CancelReceive) -> None:
         owner = request.owner
@@ -196,22 +183,23 @@ class ReceiveHandler:
             return
         while (first := self._parked.first_deadline()) is not None and first[0] <= now_ms:
             self._unpark(first[1])
-        idle: Counter[str] = Counter()
+        idle: defaultdict[str, int] = defaultdict(int)
         due: list[int] = []
-        woken: Counter[str] = Counter()
+        woken: defaultdict[str, int] = defaultdict(int)
         for owner, waiting in list(self._waiting.items()):
             request = waiting.request
             if waiting.consumer.reserved or (_has_records(waiting) and self._dispatcher.is_reading_for(owner)):
                 due.append(now_ms + RECHECK_MS)
                 continue
+            if waiting.runs:
+                self._finish(waiting)
+                continue
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
-            if waiting.runs:
-                self._finish(waiting, ReceiveResult(waiting.runs, times=waiting.times))
-            elif not request.max_records and available > (0 if timed_out else woken[request.subscription]):
+            if not request.max_records and available > (0 if timed_out else woken[request.subscription]):
                 woken[request.subscription] += 1  # one record must not wake every long poll
-                self._finish(waiting, ReceiveResult([], available=True))
+                self._finish(waiting, available=True)
             elif not (timed_out or available or _has_records(waiting)) and (
                 idle[request.subscription] >= IDLE_RECEIVES_MAX
             ):
@@ -225,30 +213,43 @@ class ReceiveHandler:
             ):
                 due.append(now_ms + RECHECK_MS)
             else:
-                self._finish(waiting, ReceiveResult([]))
+                self._finish(waiting)
         for name in self._parked.subscriptions():
             available = self._dispatcher.available(name, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             for owner in self._parked.oldest(name, max(available, IDLE_RECEIVES_MAX) - idle[name]):
-                self._unpark(owner)
-                self._schedule_turn()
+                self._wake(owner)
         if (first := self._parked.first_deadline()) is not None:
             self.next_ms = -(-min([first[0], *due]) // TIMEOUT_STEP_MS) * TIMEOUT_STEP_MS
         else:
             self.next_ms = min(due, default=None)
+
+    def _deliver(self, owner: str, runs: list[LeasedRun]) -> None:
+        """Find the request by its owner, because a consumer that referred to it would form a reference cycle."""
+        self._wake(owner)
+        self._waiting[owner].collect(runs)
+
+    def _on_closed(self, request: Receive, error: PlaitError) -> None:
+        self._parked.pop(request.owner)
+        self._waiting.pop(request.owner, None)
+        request.promise.reject(error)
+
+    def _wake(self, owner: str) -> None:
+        self._unpark(owner)
+        self._schedule_turn()
 
     def _unpark(self, owner: str) -> None:
         if (waiting := self._parked.pop(owner)) is not None:
             waiting.consumer.throttled = False
             self._waiting[owner] = waiting
 
-    def _finish(self, waiting: _Waiting, result: ReceiveResult) -> None:
+    def _finish(self, waiting: _Waiting, available: bool = False) -> None:
         request = waiting.request
         self._remove(waiting)
         if waiting.surplus:
             self._release(request.owner, [Command.RELEASE, request.subscription, waiting.surplus])
         ready = waiting.shared.backlog_records(self._state.next_offset) - waiting.shared.window.leased_count
-        request.promise.resolve(result._replace(ready=ready))
+        request.promise.resolve(ReceiveResult(waiting.runs, available, ready, waiting.times))
 
     def _abort(self, owner: str, error: PlaitError) -> None:
         self._unpark(owner)
