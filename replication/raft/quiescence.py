@@ -15,6 +15,7 @@ from replication.machine.interface import Role
 from replication.raft import elections, follower
 from replication.raft.messages import Quiesce, QuiesceResponse
 from replication.raft.progress import Progress, ReplicationMode
+from replication.raft.quorum import has_quorum
 from replication.raft.settings import NS_PER_MS
 
 if TYPE_CHECKING:
@@ -121,9 +122,12 @@ def _idle(core: RaftCore) -> bool:
     last = core.log.last_index
     if core.applied_index != last or core.membership_index > core.commit or core.membership.joint:
         return False
-    return all(
+    live = _live_followers(core)
+    up = {core.replica, *(progress.replica for progress in live)}
+    # Without a quorum the leader's timer must keep running, so that it steps down.
+    return has_quorum(core.membership.voter_sets(), up.__contains__) and all(
         progress.mode is ReplicationMode.REPLICATE and progress.match == last and not progress.damaged
-        for progress in _live_followers(core)
+        for progress in live
     )
 
 
