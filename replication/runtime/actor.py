@@ -91,12 +91,14 @@ class Promise(Generic[T]):
         else:
             self._callbacks.append(callback)
 
-    def abandon(self) -> None:
-        """Signal that the caller no longer needs the result."""
-        if self.done or self.abandoned:
-            return
-        self.abandoned = True
-        callbacks, self._on_abandoned = self._on_abandoned, None
+    def abandon(self, error: Exception | None = None) -> None:
+        """Signal that the caller no longer needs the result. With `error`, reject the promise first."""
+        callbacks = None
+        if not (self.done or self.abandoned):
+            self.abandoned = True
+            callbacks, self._on_abandoned = self._on_abandoned, None
+        if error is not None:
+            self.reject(error)
         for callback in callbacks or ():
             callback()
 

@@ -156,8 +156,7 @@ class Guard:
             allowed.clear()
         for promise, key in list(self._polls.items()):
             if error := self._read_error(key):
-                promise.abandon()
-                promise.reject(error)
+                promise.abandon(error)
         for attachment, key in list(self._attachments.items()):
             if not attachment.closed and (error := self._read_error(key)):
                 attachment.close(error)
