@@ -12,6 +12,8 @@ from node.broker.consumers import ConsumerOptions
 from node.broker.declared_queues import QueueStatus
 from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.facade import Broker
+from node.broker.glob import compile_glob
+from node.broker.pubsub import SubscriptionKind
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import (
     ClusterStatus,
@@ -100,6 +102,7 @@ __all__ = [
     "SettingInfo",
     "Settled",
     "SubscriptionInfo",
+    "SubscriptionKind",
     "TaskRecord",
     "TopicInfo",
     "TopicPartition",
@@ -109,4 +112,5 @@ __all__ = [
     "TraceQuery",
     "TransactionInfo",
     "TransactionKey",
+    "compile_glob",
 ]

@@ -24,6 +24,7 @@ from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.kafka_groups import KafkaGroups
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
+from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.receiver import Receiver
@@ -96,6 +97,7 @@ class Broker:
         self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)
         self.exchanges = ExchangeAdmin(metadata, tasks, forwarder.peers, exclusives)
         self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, limits)
+        self.pubsub = PubSub(metadata, tasks, forwarder.peers)
         self.reader = Reader(metadata, resolver, rpc)
         self.logs = TopicLogs(metadata, resolver, rpc, tasks, replicas)
         self.consumers = ConsumerService(

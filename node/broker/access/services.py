@@ -20,6 +20,7 @@ from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.kafka_groups import KafkaGroups
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
+from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.receiver import Receiver
@@ -58,6 +59,7 @@ class Services(Protocol):
     permissions: PermissionAdmin
     producers: TransactionalProducers
     publisher: Publisher
+    pubsub: PubSub
     queues: QueueAdmin
     reader: Reader
     receiver: Receiver

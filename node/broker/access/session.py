@@ -13,6 +13,7 @@ from node.broker.access.guard import Guard
 from node.broker.access.kafka_groups import SessionKafkaGroups
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.namespace import Namespace
+from node.broker.access.pubsub import SessionPubSub
 from node.broker.access.services import Services
 from node.broker.access.topic_logs import SessionLogs
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
@@ -45,6 +46,7 @@ class BrokerSession:
         self.publisher = SessionPublisher(broker, guard)
         self.exchanges = SessionExchanges(broker, guard)
         self.fanouts = SessionFanouts(broker, guard, self.exchanges)
+        self.pubsub = SessionPubSub(broker, guard)
         self.reader = SessionReader(broker, guard)
         self.logs = SessionLogs(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)
@@ -59,4 +61,5 @@ class BrokerSession:
         self._control.listeners[self._guard.reconcile] = None
 
     def close(self) -> None:
+        self.pubsub.unsubscribe_all()
         self._control.listeners.pop(self._guard.reconcile, None)
