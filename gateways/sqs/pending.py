@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from gateways.sqs.addresses import queue_name
-from gateways.sqs.queue import SqsQueue, find_queue, lookup
+from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Request, Result
+from gateways.sqs.topics import find_any, lookup_any
 from replication.runtime.actor import Promise
 
 Pending = Promise[Result] | Awaitable[Result]
@@ -16,12 +17,12 @@ Pending = Promise[Result] | Awaitable[Result]
 def on_queue(request: Request, url: str, action: Callable[[SqsQueue], Pending]) -> Pending:
     """Call `action` with the queue at `url`: at once, unless this node must first learn of the queue."""
     name = queue_name(url)
-    queue = lookup(request.broker, name)
+    queue = lookup_any(request.broker, name)
     if queue is not None:
         return action(queue)
 
     async def after_refresh() -> Result:
-        pending = action(await find_queue(request.broker, name))
+        pending = action(await find_any(request.broker, name))
         return await (pending.wait() if isinstance(pending, Promise) else pending)
 
     return after_refresh()

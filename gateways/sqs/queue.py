@@ -31,10 +31,23 @@ class SqsQueue:
     partitions: int
     settings: QueueSettings
     created_ms: int
+    topic: str = ""
+    """Set if the name stands for a topic or one of its subscriptions (topics.py)."""
+    subscription: str = ""
+    subscription_id: int = 0
 
     @property
     def fifo(self) -> bool:
-        return self.name.endswith(FIFO_SUFFIX)
+        return self.name.endswith(FIFO_SUFFIX) and not self.topic
+
+    @property
+    def source(self) -> tuple[str, str]:
+        """The name and the subscription to receive from."""
+        return self.topic or self.name, self.subscription
+
+    def receipt_scope(self, cluster_id: str) -> str:
+        """Return where a receipt handle is valid. All subscriptions of a topic issue the same lease ids."""
+        return f"{cluster_id} {self.subscription_id}" if self.subscription else cluster_id
 
     @property
     def visibility_ms(self) -> int:

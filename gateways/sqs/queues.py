@@ -31,6 +31,7 @@ from gateways.sqs.queue_attributes import (
     unknown_attribute,
 )
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
+from gateways.sqs.topics import SEPARATOR, check_can_receive, find_any, parent_topic
 from plait.wire.errors import AlreadyExists, NotFound
 
 NAME_CHARACTERS_MAX = 80
@@ -72,6 +73,10 @@ class SetQueueAttributes(QueueParams):
 
 async def _create(request: Request, params: CreateQueue) -> Result:
     name, broker = params.queue_name, request.broker
+    if SEPARATOR in name:
+        await broker.topology.refresh().wait()
+        if parent := parent_topic(broker, name):
+            return await _subscribe(request, params, parent[0].name, parent[1])
     fifo = params.attributes.get("FifoQueue", "").lower() == "true"
     _check_name(name, fifo)
     new = SqsQueue(name, 0, 1, QueueSettings(), 0)
@@ -92,6 +97,14 @@ async def _create(request: Request, params: CreateQueue) -> Result:
     return {"QueueUrl": request.queue_url(name)}
 
 
+async def _subscribe(request: Request, params: CreateQueue, topic: str, subscription: str) -> Result:
+    if params.attributes or params.tags:
+        message = f"{params.queue_name} is a subscription, and takes no attributes or tags."
+        raise AwsError("InvalidParameterValue", f"{message} Use `plait subscription set`.")
+    await request.broker.subscriptions.subscribe(topic, subscription, {}).wait()
+    return {"QueueUrl": request.queue_url(params.queue_name)}
+
+
 def _check_name(name: str, fifo: bool) -> None:
     stem = name.removesuffix(FIFO_SUFFIX) if fifo else name
     if _NAME.fullmatch(stem) and len(name) <= NAME_CHARACTERS_MAX and fifo == name.endswith(FIFO_SUFFIX):
@@ -103,6 +116,8 @@ def _check_name(name: str, fifo: bool) -> None:
         message += (
             f". A FIFO queue needs both a name that ends with {FIFO_SUFFIX} and the attribute FifoQueue=true."
         )
+    elif SEPARATOR in name:
+        message += f". A name of the form TOPIC{SEPARATOR}SUBSCRIPTION needs an existing topic."
     raise AwsError("InvalidParameterValue", message)
 
 
@@ -116,7 +131,7 @@ def _check_same(queue: SqsQueue, attributes: Attributes, tags: dict[str, str]) -
 
 
 async def _get_url(request: Request, params: GetQueueUrl) -> Result:
-    queue = await find_queue(request.broker, params.queue_name, current=True)
+    queue = await find_any(request.broker, params.queue_name, current=True)
     return {"QueueUrl": request.queue_url(queue.name)}
 
 
@@ -138,7 +153,7 @@ async def _list(request: Request, params: ListQueues) -> Result:
 
 
 async def _get_attributes(request: Request, params: GetQueueAttributes) -> Result:
-    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
+    queue = await find_any(request.broker, queue_name(params.queue_url), current=True)
     wanted = set(params.attribute_names)
     if unknown := wanted - _READABLE:
         raise unknown_attribute(min(unknown))
@@ -149,13 +164,21 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
         _MODIFIED: queue.attribute(_MODIFIED) or created,
     }
     if not wanted.isdisjoint(("All", *_COUNTS)):  # only the counts need the partition's leader
-        status = await request.broker.declared.status(queue.name, "").wait()
-        if status is None:
-            raise no_such_queue()
-        counts = status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
-        values |= zip(_COUNTS, map(str, counts), strict=True)
+        values |= zip(_COUNTS, map(str, await _counts(request, queue)), strict=True)
     values = {name: text for name, text in values.items() if name in wanted or "All" in wanted}
     return {"Attributes": values} if values else {}
+
+
+async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
+    """Return the values of `_COUNTS`."""
+    if queue.subscription:
+        for each in await request.broker.admin.subscriptions(queue.topic).wait():
+            if (each.kind, each.subscription) == ("shared", queue.subscription):
+                leased = each.leased or 0
+                return (each.backlog_records or 0) - leased, leased, 0
+    elif status := await request.broker.declared.status(queue.name, "").wait():
+        return status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
+    raise no_such_queue()
 
 
 async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
@@ -167,16 +190,24 @@ async def _set_attributes(request: Request, params: SetQueueAttributes) -> Resul
 
 
 async def _purge(request: Request, params: QueueParams) -> Result:
-    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
-    await request.broker.queues.purge(queue.name, True, None, queue.id).wait()
+    queue = await find_any(request.broker, queue_name(params.queue_url), current=True)
+    check_can_receive(queue)
+    if queue.subscription:
+        await request.broker.subscriptions.seek(*queue.source, True, -1, "end", None).wait()
+    else:
+        await request.broker.queues.purge(queue.name, True, None, queue.id).wait()
     return {}
 
 
 async def _delete(request: Request, params: QueueParams) -> Result:
     broker, name = request.broker, queue_name(params.queue_url)
-    queue = await through_failover(request, lambda: find_queue(broker, name, current=True))
+    queue = await through_failover(request, lambda: find_any(broker, name, current=True))
+    check_can_receive(queue)
     with suppress(NotFound):  # an earlier attempt, or another request, deleted it
-        await through_failover(request, lambda: broker.admin.delete(name, queue.id).wait())
+        if queue.subscription:
+            await through_failover(request, lambda: broker.subscriptions.unsubscribe(*queue.source, True).wait())
+        else:
+            await through_failover(request, lambda: broker.admin.delete(name, queue.id).wait())
     return {}
 
 

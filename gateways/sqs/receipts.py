@@ -1,7 +1,7 @@
 """Receipt handles. A handle names a lease in the replicated state, so any node accepts it, even after a restart.
 
-Its checksum catches damaged handles and those of other clusters. It is no secret: settling needs the same
-permission as receiving.
+Its checksum catches damaged handles and those of other clusters or subscriptions. It is no secret: settling
+needs the same permission as receiving.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ class Receipt(NamedTuple):
     leased_ms: int
 
 
-def encode_receipt(receipt: Receipt, cluster_id: str) -> str:
+def encode_receipt(receipt: Receipt, scope: str) -> str:
     fields = _FIELDS.pack(_VERSION, *receipt)
-    return urlsafe_b64encode(fields + _checksum(fields, cluster_id)).decode()
+    return urlsafe_b64encode(fields + _checksum(fields, scope)).decode()
 
 
-def decode_receipt(handle: str, cluster_id: str) -> Receipt | None:
-    """Return None if this cluster did not issue the handle."""
+def decode_receipt(handle: str, scope: str) -> Receipt | None:
+    """Return None if the handle was not issued in this scope."""
     try:
         data = b64decode(handle, b"-_", validate=True)
     except ValueError:
         return None
     fields, checksum = data[: _FIELDS.size], data[_FIELDS.size :]
-    if checksum != _checksum(fields, cluster_id):
+    if checksum != _checksum(fields, scope):
         return None
     version, *numbers = _FIELDS.unpack(fields)
     return Receipt(*numbers) if version == _VERSION and max(numbers) < 1 << 62 else None
 
 
-def _checksum(fields: bytes, cluster_id: str) -> bytes:
-    return blake2s(fields + cluster_id.encode(), digest_size=_CHECKSUM_BYTES).digest()
+def _checksum(fields: bytes, scope: str) -> bytes:
+    return blake2s(fields + scope.encode(), digest_size=_CHECKSUM_BYTES).digest()

@@ -17,6 +17,7 @@ from gateways.sqs.pending import Pending, on_queue, when_done
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.receipts import Receipt, encode_receipt
 from gateways.sqs.request import Handlers, QueueParams, Request, Result
+from gateways.sqs.topics import check_can_receive
 from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settled
 from plait.wire.batch import Record, iterate_run
 from plait.wire.dead_letters import read_deaths
@@ -46,6 +47,7 @@ def receive_message(request: Request, params: ReceiveMessage) -> Pending:
 
 
 def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pending:
+    check_can_receive(queue)
     check_range("MaxNumberOfMessages", params.max_number_of_messages, 1, MESSAGES_MAX)
     check_range("VisibilityTimeout", params.visibility_timeout, 0, VISIBILITY_S_MAX)
     check_range("WaitTimeSeconds", params.wait_time_seconds, 0, WAIT_S_MAX)
@@ -65,7 +67,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         client=f"sqs/{request.http.peer_host}",
         whole_groups=queue.fifo,
     )
-    leased = request.broker.receiver.receive(queue.name, "", options)
+    leased = request.broker.receiver.receive(*queue.source, options)
 
     def respond() -> Result | Promise[Result]:
         if isinstance(leased.error, PlaitError) and (leased.error.retriable or isinstance(leased.error, Closed)):
@@ -104,7 +106,7 @@ def _settle_all(
     settled = []
     for partition, runs in received.runs.items():
         items = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
-        settled.append(request.broker.receiver.settle(queue.name, "", source, partition, action, span_ms, items))
+        settled.append(request.broker.receiver.settle(*queue.source, source, partition, action, span_ms, items))
     return settled
 
 
@@ -121,7 +123,7 @@ def _messages(
                 message.message_id = message.message_id or _derived_id(cluster_id, receipt)
                 result: Result = {
                     "MessageId": message.message_id,
-                    "ReceiptHandle": encode_receipt(receipt, cluster_id),
+                    "ReceiptHandle": encode_receipt(receipt, queue.receipt_scope(cluster_id)),
                     "MD5OfBody": body_md5(message.body),
                     "Body": message.body.decode(),
                 }

@@ -23,6 +23,7 @@ from gateways.sqs.message_checks import (
 from gateways.sqs.pending import Pending, on_queue, when_done
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Handlers, Params, Request, Result
+from gateways.sqs.topics import check_can_send
 from plait.wire.delivery import DELAY
 from replication.runtime.actor import Promise, rejected
 
@@ -62,6 +63,7 @@ class Outgoing(NamedTuple):
 
 def send_message(request: Request, params: SendMessage) -> Pending:
     def send(queue: SqsQueue) -> Pending:
+        check_can_send(queue)
         return _store(request, queue, [_prepare(request, queue, params)], single_result)
 
     return on_queue(request, params.queue_url, send)
@@ -69,6 +71,7 @@ def send_message(request: Request, params: SendMessage) -> Pending:
 
 def send_message_batch(request: Request, params: SendMessageBatch) -> Pending:
     def send(queue: SqsQueue) -> Pending:
+        check_can_send(queue)
         ids = [entry.id for entry in params.entries]
         check_entry_ids(request, ids)
         size_bytes = sum(map(_requested_bytes, params.entries))
@@ -119,7 +122,9 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
     headers = headers_of(message)
     if queue.fifo or message.group_id or message.dedup_id:
         headers += _ordering_headers(queue, content, body)
-    if content.delay_seconds is not None and not queue.fifo:
+    if queue.topic and content.delay_seconds:
+        raise invalid_parameter(SQS, f"{queue.name} is a topic, which cannot delay messages. Omit DelaySeconds.")
+    if content.delay_seconds is not None and not (queue.fifo or queue.topic):
         headers.append((DELAY, b"%d" % (content.delay_seconds * 1_000)))
     return Outgoing(body, headers, result)
 

@@ -16,6 +16,7 @@ from gateways.sqs.pending import Pending, on_queue, when_done
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.receipts import decode_receipt
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
+from gateways.sqs.topics import check_can_receive
 from node.broker import Settled
 from plait.wire.errors import BadRequest
 from replication.runtime.actor import Promise
@@ -99,6 +100,7 @@ def _settle(
     queue: SqsQueue,
 ) -> Pending:
     """Apply the valid changes, then call `respond` with the outcome of each."""
+    check_can_receive(queue)
     plans: list[tuple[Call, int] | AwsError] = []
     leases: dict[Call, dict[int, int]] = {}  # lease ids by offset
     for change in changes:
@@ -115,7 +117,7 @@ def _settle(
     for call, by_offset in leases.items():
         items = [(lease_id, offset, offset) for offset, lease_id in by_offset.items()]
         source = cluster_id, call.topic_id
-        results[call] = settle(queue.name, "", source, call.partition, call.action, call.span_ms, items)
+        results[call] = settle(*queue.source, source, call.partition, call.action, call.span_ms, items)
 
     def outcome(change: Change, plan: tuple[Call, int] | AwsError) -> Result | Exception:
         if isinstance(plan, AwsError):
@@ -135,7 +137,7 @@ def _settle(
 
 def _plan(request: Request, queue: SqsQueue, handle: str, timeout_s: int | None) -> tuple[Call, int, int]:
     """Return the call, offset and lease id for a change. Raises AwsError."""
-    receipt = decode_receipt(handle, request.broker.cluster_id)
+    receipt = decode_receipt(handle, queue.receipt_scope(request.broker.cluster_id))
     if receipt is None:
         raise _invalid_handle(request, handle)
     check_range("VisibilityTimeout", timeout_s, 0, VISIBILITY_S_MAX)

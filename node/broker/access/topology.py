@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
 from cluster.model.topic_settings import Kind, Settings, settings_from
@@ -64,6 +65,10 @@ class SessionTopology:
         """List the topics, or the queues, on which the user has any right."""
         self._guard.require_login()
         return [view for topic in self._guard.catalogue.topics(kind) if (view := self._if_visible(topic))]
+
+    def subscription(self, topic: TopicView, name: str) -> Subscription | None:
+        """Look up a shared subscription. Its names have their namespace prefix."""
+        return self._guard.catalogue.subscriptions.get(topic.topic_id, self._guard.names.qualify(name))
 
     def rights(self, name: str) -> list[Right]:
         """Return the user's rights on a topic or queue, which need not exist."""

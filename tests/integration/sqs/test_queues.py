@@ -164,7 +164,7 @@ def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):
     with broker.native() as client:
         client.topic(f"{name}-topic")
         assert code(sqs.create_queue, QueueName=f"{name}-topic") == "QueueAlreadyExists"
-        assert code(sqs.get_queue_url, QueueName=f"{name}-topic") == MISSING
+        assert code(sqs.list_queue_tags, QueueUrl=f"{name}-topic") == MISSING
         queue = client.queue(name, attributes={"other": 1, "sqs.MaximumMessageSize": "large"})
         queue.publish_many([b"a", b"b", b"c"])
         for _ in range(3):

@@ -1,0 +1,77 @@
+"""Plait topics under queue names. Clients send to TOPIC, and receive from the shared subscription TOPIC:NAME.
+
+A queue or topic that has the whole name comes first. The rights on the topic apply to its subscriptions.
+"""
+
+from __future__ import annotations
+
+from cluster.model.topic_settings import QueueSettings, TopicSettings
+from gateways.sqs.errors import AwsError
+from gateways.sqs.queue import SqsQueue, lookup, no_such_queue
+from node.broker import BrokerSession, TopicView
+
+SEPARATOR = ":"
+
+
+def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
+    """Like `lookup`, but also find topics and their shared subscriptions."""
+    if parent := parent_topic(session, name):
+        topic, subscription = parent
+        found = session.topology.subscription(topic, subscription)
+        if found is None:
+            return None
+        settings = QueueSettings(
+            lease_ms=_settings(topic).lease_ms,
+            max_age_ms=_settings(topic).retention_ms,
+            max_deliveries=found.settings.max_deliveries,
+            dead_letter=found.settings.dead_letter and session.names.unqualify(found.settings.dead_letter),
+        )
+        source = topic.name, subscription, found.subscription_id
+        return SqsQueue(name, topic.topic_id, topic.partitions, settings, found.created_ms, *source)
+    if queue := lookup(session, name):
+        return queue
+    view = session.topology.topic(name)
+    if view is None:
+        return None
+    settings = QueueSettings(lease_ms=_settings(view).lease_ms, max_age_ms=_settings(view).retention_ms)
+    return SqsQueue(name, view.topic_id, view.partitions, settings, view.created_ms, name)
+
+
+async def find_any(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:
+    """Like `find_queue`, but also find topics and their shared subscriptions."""
+    queue = None if current else lookup_any(session, name)
+    if queue is None:
+        await session.topology.refresh().wait()
+        queue = lookup_any(session, name)
+    if queue is None:
+        raise no_such_queue()
+    return queue
+
+
+def parent_topic(session: BrokerSession, name: str) -> tuple[TopicView, str] | None:
+    """Split TOPIC:NAME, if the user can see that topic and nothing with the whole name."""
+    topic_name, _, subscription = name.rpartition(SEPARATOR)
+    if not (topic_name and subscription) or _visible(session, name):
+        return None
+    topic = _visible(session, topic_name)
+    return (topic, subscription) if topic is not None and topic.kind == "topic" else None
+
+
+def check_can_send(queue: SqsQueue) -> None:
+    if queue.subscription:
+        raise AwsError("UnsupportedOperation", f"{queue.name} is a subscription. Send to its topic {queue.topic}.")
+
+
+def check_can_receive(queue: SqsQueue) -> None:
+    if queue.topic and not queue.subscription:
+        message = f"{queue.name} is a topic. Use a subscription: create the queue {queue.name}{SEPARATOR}NAME."
+        raise AwsError("UnsupportedOperation", message)
+
+
+def _visible(session: BrokerSession, name: str) -> TopicView | None:
+    return session.topology.topic(name) if session.topology.rights(name) else None
+
+
+def _settings(topic: TopicView) -> TopicSettings:
+    assert isinstance(topic.settings, TopicSettings)
+    return topic.settings
