@@ -69,12 +69,13 @@ WILDCARD_HOSTS = ("0.0.0.0", "::")
 KAFKA_PORT = 9092
 AMQP_PORT = 5672
 SQS_PORT = 9324
+REDIS_PORT = 6379
 GATEWAY_RECORD_BYTES = 17 << 20
 """The default record size limit with another protocol: RabbitMQ's 16 MiB for the body, and room for properties."""
 
 Address = tuple[str, int]
 HTTP = "http"
-LISTENERS = (HTTP, "native", "amqp", "kafka", "kafka_internal", "sqs")
+LISTENERS = (HTTP, "native", "amqp", "kafka", "kafka_internal", "sqs", "redis")
 """Values of `OSError.filename` that attribute a bind error to a listener."""
 
 
@@ -99,11 +100,12 @@ class Addresses:
     kafka: Mapping[str, tuple[Address, Address]] = field(default_factory=dict)
     """The listen and advertised address of each Kafka listener. An advertised port of 0 means the bound port."""
     sqs: Address | None = None
+    redis: Address | None = None
 
     @property
     def clients(self) -> dict[str, Address]:
         """The listen address of each enabled client protocol."""
-        listeners = {"native": self.native, "amqp": self.amqp, "sqs": self.sqs}
+        listeners = {"native": self.native, "amqp": self.amqp, "sqs": self.sqs, "redis": self.redis}
         listeners |= {name: at for name, (at, _) in self.kafka.items()}
         return {protocol: address for protocol, address in listeners.items() if address}
 
@@ -209,6 +211,7 @@ def find_addresses(settings: Settings) -> Addresses:
             settings, native[0], peer_advertised if initial or join or settings.advertise_peer else None
         ),
         _protocol_address("sqs", settings.sqs, (native[0], SQS_PORT) if settings.all_protocols else None),
+        _protocol_address("redis", settings.redis, (native[0], REDIS_PORT) if settings.all_protocols else None),
     )
 
 
@@ -370,6 +373,12 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 sqs = SqsGateway(tls.for_clients("sqs"), node.broker, *plan.addresses.sqs, limits, tls=has_tls)
                 gateways.append(sqs)
                 metrics.sources.append(sqs.put_metrics)
+            if plan.addresses.redis is not None:
+                from gateways.redis.server import RedisGateway
+
+                redis = RedisGateway(tls.for_clients("redis"), node.broker, *plan.addresses.redis, limits)
+                gateways.append(redis)
+                metrics.sources.append(redis.put_metrics)
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             for each in gateways:
                 each.siblings = gateways
@@ -481,7 +490,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     from replication.storage.settings import StorageSettings
 
     addresses = plan.addresses
-    has_gateway = addresses.amqp or addresses.kafka or addresses.sqs
+    has_gateway = addresses.amqp or addresses.kafka or addresses.sqs or addresses.redis
     record_bytes = settings.max_record_bytes or (GATEWAY_RECORD_BYTES if has_gateway else MAX_RECORD_BYTES)
     storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
     if settings.storage.min_free_bytes is not None:

@@ -131,6 +131,13 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"shape": "HOST:PORT", "default": "off"},
         ),
     ] = ""
+    redis: Annotated[
+        str,
+        Meta(
+            description="Listen address for Redis clients; port 0 picks a free port",
+            extra={"shape": "HOST:PORT", "default": "off"},
+        ),
+    ] = ""
     all_protocols: Annotated[
         bool,
         Meta(description="Serve every protocol on its usual port, on the --native host", extra={"shape": ""}),
@@ -279,7 +286,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[int, Meta(ge=1, le=64 << 20)] | None,
         Meta(
             description="Maximum record size",
-            extra={"unit": "bytes", "shape": "SIZE", "default": "1MiB, or 17MiB with AMQP, Kafka or SQS"},
+            extra={"unit": "bytes", "shape": "SIZE", "default": "1MiB, or 17MiB with another protocol"},
         ),
     ] = None
     connections_max: Annotated[

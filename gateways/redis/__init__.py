@@ -1,0 +1,33 @@
+"""The Redis gateway: streams, pub/sub and a minimal keyspace, over RESP2 and RESP3.
+
+A command has a handler in a module that `handlers.py` lists:
+
+    async def xlen(request: Request) -> Reply:
+        key = request.args[1]  # bytes; args[0] is the command's name, and the count matches the arity
+        if len(request.args) > 2:
+            raise RedisError("ERR syntax error")  # the text begins with its code; see `errors.py`
+        return await request.broker.streams.length(...).wait()
+
+    HANDLERS: Handlers = {
+        "XLEN": Command(xlen, 2),  # the arity counts the name; -5 means at least 5
+        "XADD": Command(xadd, -5, pipelined=True),
+        "XREAD": Command(xread, -4, blocking=True),
+        "XGROUP CREATE": Command(create, -5),  # a subcommand; XGROUP and XGROUP HELP are derived
+    }
+
+A reply is a plain value, which `replies.py` encodes for the connection's protocol: bytes or str, int, None, a list
+or tuple, a dict, `OK` or another `Status`, `NULL_ARRAY`, `Pairs`, or a RedisError inside a list. `arguments.py`
+parses arguments with Redis's error texts. A handler may raise RedisError or PlaitError.
+
+A handler is an async function, or a plain one that returns a reply or a Promise of one, which costs no task.
+
+A connection runs one command at a time, and replies leave in order. The exception is a `pipelined` handler that
+returns a Promise: the next command starts at once if it is the same command. Such a handler must therefore fix
+its command's place in the order before it returns. If it cannot, it returns a coroutine, which runs alone.
+
+A disconnect cancels the task, or abandons the promise, of a `blocking` command. Other commands run to their end.
+A blocking command must not wait if `request.may_block` is false, as it is inside MULTI.
+
+`request.session` has `database`, `protocol`, `env`, `state(kind)` for a feature's state on the connection,
+`shared(kind)` for its state on the node, and `push` and `subscribed` for pub/sub.
+"""

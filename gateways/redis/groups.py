@@ -1,0 +1,5 @@
+"""XGROUP and XREADGROUP."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,34 @@
+"""All commands of the gateway."""
+
+from gateways.redis import (
+    groups,
+    handshake,
+    keyspace,
+    pending,
+    pubsub,
+    scripts,
+    stream_config,
+    stream_info,
+    stream_reads,
+    stream_references,
+    stream_writes,
+    strings,
+    transactions,
+)
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {
+    **groups.HANDLERS,
+    **handshake.HANDLERS,
+    **keyspace.HANDLERS,
+    **pending.HANDLERS,
+    **pubsub.HANDLERS,
+    **scripts.HANDLERS,
+    **stream_config.HANDLERS,
+    **stream_info.HANDLERS,
+    **stream_reads.HANDLERS,
+    **stream_references.HANDLERS,
+    **stream_writes.HANDLERS,
+    **strings.HANDLERS,
+    **transactions.HANDLERS,
+}

@@ -1,0 +1,5 @@
+"""Commands on keys of any type."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

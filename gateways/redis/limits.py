@@ -1,0 +1,19 @@
+"""Limits of the Redis gateway, in addition to those of every listener."""
+
+from typing import Final
+
+COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Maximum size of a command, and of the commands that one MULTI queues."""
+ARGUMENTS_MAX: Final = 1024 * 1024
+"""Maximum arguments of a command, and of the commands that one MULTI queues."""
+LINE_BYTES_MAX: Final = 64 * 1024
+"""Maximum size of an inline command, as in Redis."""
+LOGIN_BYTES_MAX: Final = 16 * 1024
+"""Maximum size of a command before the client has logged in."""
+HELD_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Bytes of unanswered commands per connection above which reading pauses."""
+COMMANDS_MAX: Final = 4_096
+"""Unanswered commands per connection above which reading pauses."""
+MESSAGE_CHARACTERS_MAX: Final = 2_000
+"""Maximum length of an error reply."""
+DATABASES: Final = 16

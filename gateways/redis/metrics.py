@@ -1,0 +1,24 @@
+"""Prometheus metrics of the Redis gateway."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from node.monitoring.prometheus import Metric, Page
+
+COMMANDS = Metric("redis_commands_total", "counter", "Redis commands.", ("command",))
+ERRORS = Metric("redis_errors_total", "counter", "Error replies to Redis commands.", ("code",))
+
+
+@dataclass(slots=True)
+class Counters:
+    commands: Counter[str] = field(default_factory=Counter)
+    errors: Counter[str] = field(default_factory=Counter)
+
+
+def put(page: Page, counters: Counters) -> None:
+    for command, count in counters.commands.items():
+        page.put(COMMANDS, count, command)
+    for code, count in counters.errors.items():
+        page.put(ERRORS, count, code)

@@ -1,0 +1,5 @@
+"""Pub/sub."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

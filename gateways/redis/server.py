@@ -1,0 +1,41 @@
+"""The Redis listener."""
+
+from __future__ import annotations
+
+from gateways.common.connection import Connection
+from gateways.common.counters import ListenerCounters
+from gateways.common.limits import ListenerLimits
+from gateways.common.listener import Listener
+from gateways.redis import metrics
+from gateways.redis.handlers import HANDLERS
+from gateways.redis.session import Context, Session
+from gateways.redis.table import CommandTable
+from node.broker import Broker
+from node.monitoring.prometheus import Page
+from plait.wire.errors import PlaitError
+from replication.runtime.environment import Environment
+
+
+class RedisGateway(Listener):
+    protocol = "redis"
+    logger_name = "plait.gateways.redis"
+    tls_scheme = "rediss://"
+    handshake = "command or login"
+
+    def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
+        super().__init__(env, host, port, limits, ListenerCounters())
+        self.heartbeat_interval_s = 0
+        self._context = Context(env, broker, limits, CommandTable(HANDLERS), env.clock.monotonic_ns())
+
+    async def start(self) -> tuple[str, int]:
+        host, self._context.port = await super().start()
+        return host, self._context.port
+
+    def new_session(self, connection: Connection) -> Session:
+        return Session(self._context, connection.number, connection)
+
+    def put_metrics(self, page: Page) -> None:
+        metrics.put(page, self._context.counters)
+
+    def encode_refusal(self, error: PlaitError) -> bytes:
+        return b"-ERR max number of clients reached\r\n"

@@ -1,0 +1,400 @@
+"""Redis state of one connection, without I/O: dispatch, reply order, backpressure and closing."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from types import CoroutineType
+from typing import Any, TypeVar, cast
+
+import structlog
+import trio
+
+from gateways.common.limits import ListenerLimits
+from gateways.common.session import Driver
+from gateways.common.write_buffer import WriteBuffer
+from gateways.redis import limits
+from gateways.redis.errors import RedisError, translate
+from gateways.redis.metrics import Counters
+from gateways.redis.parser import Parsed, Parser, ProtocolError
+from gateways.redis.replies import Reply, Status, encode
+from gateways.redis.table import Command, CommandTable
+from node.broker import Broker, BrokerSession
+from plait.wire import Buffer
+from plait.wire.errors import PlaitError, Unavailable
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Environment
+
+S = TypeVar("S")
+
+BEFORE_LOGIN = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
+NEVER_QUEUED = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
+WHILE_SUBSCRIBED = frozenset(
+    {"PING", "QUIT", "RESET"} | {kind + verb for kind in ("", "P", "S") for verb in ("SUBSCRIBE", "UNSUBSCRIBE")}
+)
+HTTP_WORDS = (b"POST", b"HOST:")
+"""A web page can send an HTTP request whose body has inline commands. These words end the connection first."""
+QUEUED = Status("QUEUED")
+
+
+@dataclass(slots=True)
+class Context:
+    """What the sessions of a listener share."""
+
+    env: Environment
+    node: Broker
+    """For logins and tasks. Handlers use `Request.broker`, which checks permissions."""
+    limits: ListenerLimits
+    table: CommandTable
+    started_ns: int
+    port: int = 0
+    counters: Counters = field(default_factory=Counters)
+    sessions: dict[int, Session] = field(default_factory=dict)
+    states: dict[object, Any] = field(default_factory=dict)
+
+
+class Request:
+    """A command, from the start of its handler until its reply is sent."""
+
+    __slots__ = ("args", "cancel", "command", "may_block", "output", "session", "size_bytes")
+
+    def __init__(self, session: Session, args: list[bytes], size_bytes: int) -> None:
+        self.session = session
+        self.args = args
+        self.size_bytes = size_bytes
+        self.command: Command | None = None
+        self.may_block = True
+        self.cancel: Callable[[], None] | None = None
+        self.output: bytes | None = None
+
+    @property
+    def broker(self) -> BrokerSession:
+        return self.session.broker
+
+
+@dataclass(slots=True)
+class Transaction:
+    """The commands queued since MULTI."""
+
+    requests: list[Request] = field(default_factory=list)
+    size_bytes: int = 0
+    failed: bool = False
+
+    def add(self, request: Request) -> None:
+        self.size_bytes += request.size_bytes
+        if self.size_bytes > limits.COMMAND_BYTES_MAX:
+            self.requests.clear()
+            raise RedisError(f"ERR a transaction may have {limits.COMMAND_BYTES_MAX} bytes; split it")
+        request.may_block = False
+        self.requests.append(request)
+
+
+class Session:
+    """Implements `gateways.common.session.Session`."""
+
+    broker: BrokerSession
+    """Set when the client has logged in."""
+
+    def __init__(self, context: Context, number: int, driver: Driver) -> None:
+        self.context = context
+        self.env = context.env
+        self.node = context.node
+        self.number = number
+        self.client = f"redis/{number}"
+        """Identifies the connection to the broker."""
+        self.driver = driver
+        self.peer_host = driver.peer_host()
+        self.login = self.node.auth.new_login(self.peer_host, self.on_login_revoked)
+        self.protocol = 2
+        self.database = 0
+        self.subscribed = False
+        """Whether the client has pub/sub subscriptions, which limits its commands in RESP2."""
+        self.transaction: Transaction | None = None
+        self.logged_in = self.established = self.closing = self.reading_paused = False
+        self.throttle_ms = self.bytes_received = 0
+        self.heartbeat_timeout_s = 0.0
+        high, low = context.limits.outbox_bytes_high, context.limits.outbox_bytes_low
+        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
+        self._parser = Parser()
+        self._waiting: deque[Parsed] = deque()
+        self._running: deque[Request] = deque()
+        self._overlapping: Command | None = None
+        """The command that may start while the running ones have no reply."""
+        self._held_bytes = 0
+        """The size of the waiting and the running commands."""
+        self._protocol_error: RedisError | None = None
+        """Sent after the replies to the commands before it."""
+        self._states: dict[object, Any] = {}
+        self._dispatching = self._finishing = False
+        context.sessions[number] = self
+        if self.login.required:
+            self._parser.command_bytes_max = limits.LOGIN_BYTES_MAX
+        else:
+            self.login.skip()
+            self.open()
+
+    # called by the driver
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._parser.pending_bytes
+
+    @property
+    def has_requests(self) -> bool:
+        """Never true, because the session starts a waiting command as soon as it can."""
+        return False
+
+    @property
+    def mid_frame(self) -> bool:
+        return not self.reading_paused and self._parser.pending_bytes > 0
+
+    def receive(self, data: Buffer) -> None:
+        if self.closing or self._protocol_error:
+            return
+        self.bytes_received += len(data)
+        parsed: deque[Parsed] = deque()
+        try:
+            self._parser.feed(bytes(data), parsed)
+        except ProtocolError as error:
+            self._protocol_error = RedisError(f"ERR Protocol error: {error}")
+        for command in parsed:
+            self._held_bytes += command[1]
+        self._waiting += parsed
+        self.proceed()
+
+    def proceed(self) -> None:
+        """Send the replies that are next in order, and start the commands that may run."""
+        if self._dispatching or self.closing:
+            return
+        self._dispatching = True
+        running, waiting = self._running, self._waiting
+        try:
+            while True:
+                while running and (output := running[0].output) is not None:
+                    self._held_bytes -= running.popleft().size_bytes
+                    self.write_buffer.append((output,))
+                if not waiting or self._finishing or self.write_buffer.full or not self._start_next():
+                    break
+        except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
+            self.driver.on_internal_error(error)
+            self.disconnect()
+        finally:
+            self._dispatching = False
+        if not running:
+            if self._finishing:
+                self.disconnect()
+            elif self._protocol_error and not waiting:
+                self.push(self.error_reply(self._protocol_error))
+                self.disconnect()
+        self._adjust()
+
+    def send_heartbeat(self) -> None:
+        """Do nothing, because RESP has no heartbeats."""
+
+    def take_throttle_ms(self) -> int:
+        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        return throttle_ms
+
+    def finish(self, error: PlaitError) -> None:
+        self._finishing = True
+        if self.blocked:
+            self.disconnect()
+        else:
+            self.proceed()
+
+    def end(self, error: PlaitError) -> None:
+        """Close without a reply, which the client would take for that of its next command."""
+        self.disconnect(error.message)
+
+    def close(self) -> None:
+        if self.closing:
+            return
+        self.closing = True
+        del self.context.sessions[self.number]
+        self._waiting.clear()
+        self._parser = Parser()
+        self.transaction = None
+        running = list(self._running)
+        self._running.clear()
+        for request in running:
+            if request.cancel is not None:
+                request.cancel()
+        self.clear_states()
+        self.login.close()
+        if self.established:
+            self.broker.close()
+
+    # called by handlers
+
+    @property
+    def blocked(self) -> bool:
+        return bool(self._running) and self._running[0].cancel is not None
+
+    def state(self, kind: Callable[[Session], S]) -> S:
+        """Return a feature's state on this connection, which is `kind(session)` on first use.
+
+        If it has a `close` method, RESET and a disconnect call it.
+        """
+        state = self._states.get(kind)
+        if state is None:
+            state = self._states[kind] = kind(self)
+        return cast(S, state)
+
+    def shared(self, kind: Callable[[Context], S]) -> S:
+        """Return a feature's state for all connections of this node, which is `kind(context)` on first use."""
+        state = self.context.states.get(kind)
+        if state is None:
+            state = self.context.states[kind] = kind(self.context)
+        return cast(S, state)
+
+    def clear_states(self) -> None:
+        states, self._states = self._states, {}
+        for state in states.values():
+            if hasattr(state, "close"):
+                state.close()
+
+    def push(self, reply: Reply) -> None:
+        """Send a reply now, ahead of those of running commands. The caller must bound `write_buffer.size_bytes`."""
+        if not self.closing:
+            self.write_buffer.append((encode(reply, self.protocol),))
+
+    def throttle(self, throttle_ms: int) -> None:
+        """Stop reading for a while."""
+        self.throttle_ms = max(self.throttle_ms, throttle_ms)
+
+    def close_after_replies(self) -> None:
+        """Start no more commands, and disconnect when the running ones have replies."""
+        self._finishing = True
+
+    def open(self) -> None:
+        """Start or replace the broker session, for the principal of `login`."""
+        if self.closing:  # the client left during its login
+            self.login.close()
+            return
+        broker = self.node.session(self.login.principal, "")
+        if self.established:
+            self.broker.close()
+        self.broker, self.established, self.logged_in = broker, True, True
+        self._parser.command_bytes_max = limits.COMMAND_BYTES_MAX
+
+    def disconnect(self, reason: str = "") -> None:
+        """Flush the output and close the socket. A reason is logged."""
+        if not self.closing:
+            if reason:
+                log = structlog.get_logger("plait.gateways.redis")
+                log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
+            self.close()
+            self.driver.session_closing()
+
+    def error_reply(self, error: Exception) -> RedisError:
+        """Translate and count an error. Logs an unexpected exception."""
+        if isinstance(error, PlaitError):
+            error = translate(self.broker.names.error(error) if self.established else error)
+        if not isinstance(error, RedisError):
+            self.driver.on_internal_error(error)
+            error = RedisError("ERR the broker failed on this command; its log has the details")
+        self.context.counters.errors[error.message.partition(" ")[0]] += 1
+        return error
+
+    def on_login_revoked(self, reason: str) -> None:
+        self.finish(Unavailable(reason))
+
+    def _start_next(self) -> bool:
+        """Start the first waiting command, unless it must wait for the running ones."""
+        if self._running and self._overlapping is None:
+            return False
+        request = Request(self, *self._waiting[0])
+        try:
+            command = request.command = self.context.table.find(request.args)
+            if self._running and command is not self._overlapping:
+                return False
+            self._admit(command, request)
+        except RedisError as error:
+            if self._running:
+                return False
+            self._refuse(request, error)
+            return True
+        self._waiting.popleft()
+        self._running.append(request)
+        if self.transaction is not None and command.name not in NEVER_QUEUED:
+            self._reply(request, QUEUED)
+        else:
+            self._call(command, request)
+        return True
+
+    def _admit(self, command: Command, request: Request) -> None:
+        """Raise RedisError if the connection's state forbids the command. Inside MULTI, queue it."""
+        if not self.logged_in and command.name not in BEFORE_LOGIN:
+            raise RedisError("NOAUTH Authentication required.")
+        if self.subscribed and self.protocol == 2 and command.name not in WHILE_SUBSCRIBED:
+            raise RedisError(
+                f"ERR Can't execute '{command.name.lower().replace(' ', '|')}': only (P|S)SUBSCRIBE / "
+                "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+            )
+        if self.transaction is not None and command.name not in NEVER_QUEUED:
+            self.transaction.add(request)
+
+    def _refuse(self, request: Request, error: RedisError) -> None:
+        if request.args[0].upper() in HTTP_WORDS:
+            self.disconnect("an HTTP request came to the Redis port")
+            return
+        if self.transaction is not None:
+            self.transaction.failed = True
+        self._waiting.popleft()
+        self._running.append(request)
+        self._reply(request, self.error_reply(error))
+
+    def _call(self, command: Command, request: Request) -> None:
+        self.context.counters.commands[command.name] += 1
+        try:
+            result = command.handler(request)
+        except Exception as error:  # `error_reply` logs a bug
+            result = self.error_reply(error)
+        if isinstance(result, Promise):
+            self._overlapping = command if command.pipelined else None
+            if command.blocking:
+                request.cancel = result.abandon
+            result.then(
+                lambda done: self._reply(request, self.error_reply(done.error) if done.error else done.value)
+            )
+        elif isinstance(result, CoroutineType):
+            self._overlapping = None
+            scope = trio.CancelScope()
+            if command.blocking:
+                request.cancel = scope.cancel
+            self.node.tasks.spawn("redis command", self._await, request, result, scope)
+        else:
+            self._reply(request, result)
+
+    async def _await(self, request: Request, result: Awaitable[Reply], scope: trio.CancelScope) -> None:
+        with scope:
+            try:
+                reply = await result
+            except Exception as error:  # `error_reply` logs a bug
+                reply = self.error_reply(error)
+            self._reply(request, reply)
+
+    def _reply(self, request: Request, reply: Reply) -> None:
+        request.cancel = None
+        if self.closing:
+            return
+        try:
+            request.output = encode(reply, self.protocol)
+        except Exception as error:  # a value that is not a reply is a bug
+            request.output = encode(self.error_reply(error), self.protocol)
+        self.proceed()
+
+    def _adjust(self) -> None:
+        """Pause or resume reading. It continues during a blocking command, so that a disconnect is noticed."""
+        if self.closing:
+            return
+        was_paused = self.reading_paused
+        self.reading_paused = (
+            (self.write_buffer.full and self.established)
+            or self._finishing
+            or self._held_bytes > limits.HELD_BYTES_MAX
+            or len(self._waiting) + len(self._running) > (limits.COMMANDS_MAX if self.established else 0)
+        )
+        if was_paused and not self.reading_paused:
+            self.driver.reading_resumed()

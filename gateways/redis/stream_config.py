@@ -1,0 +1,5 @@
+"""XCFGSET."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""XINFO."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""XRANGE, XREVRANGE, XLEN and XREAD."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""XDELEX and XACKDEL."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}

@@ -1,0 +1,5 @@
+"""Small strings."""
+
+from gateways.redis.table import Handlers
+
+HANDLERS: Handlers = {}
