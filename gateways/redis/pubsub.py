@@ -1,5 +1,112 @@
-"""Pub/sub."""
+"""Pub/sub: PUBLISH, SUBSCRIBE, UNSUBSCRIBE, their pattern and shard forms, and PUBSUB."""
 
-from gateways.redis.table import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from functools import partial
+
+from gateways.redis.errors import RedisError, text
+from gateways.redis.replies import Push, Reply, Several
+from gateways.redis.session import Request, Session
+from gateways.redis.table import Command, Handlers
+from node.broker import SubscriptionKind
+
+CHANNEL, PATTERN, SHARD = SubscriptionKind
+
+MESSAGE_BYTES_MAX = 8 << 20
+UNSENT_BYTES_MAX = 32 << 20
+"""Unsent output at which a subscriber is disconnected, as in Redis."""
+_PREFIXES = {CHANNEL: b"", PATTERN: b"p", SHARD: b"s"}
+
+
+class Subscriber:
+    """The subscriptions of one connection."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def subscribe(self, kind: SubscriptionKind, names: list[bytes]) -> Reply:
+        counts = self._session.broker.pubsub.subscribe(kind, names, self._deliver)
+        self._session.subscribed = True
+        return Several(self._event(kind, b"subscribe", *each) for each in zip(names, counts, strict=True))
+
+    def unsubscribe(self, kind: SubscriptionKind, names: list[bytes]) -> Reply:
+        """Without names, end all subscriptions of the kind."""
+        pubsub, events = self._session.broker.pubsub, Several()
+        own = pubsub.subscriptions[kind]
+        for name in names or list(own):
+            pubsub.unsubscribe(kind, name)
+            events.append(self._event(kind, b"unsubscribe", name, len(own)))
+        self._session.subscribed = any(pubsub.subscriptions.values())
+        return events or self._event(kind, b"unsubscribe", None, 0)
+
+    def close(self) -> None:
+        self._session.broker.pubsub.unsubscribe_all()
+        self._session.subscribed = False
+
+    def _event(self, kind: SubscriptionKind, verb: bytes, name: bytes | None, count: int) -> Push:
+        """Redis counts channels and patterns together, and shard channels separately."""
+        if kind is not SHARD:
+            count += len(self._session.broker.pubsub.subscriptions[PATTERN if kind is CHANNEL else CHANNEL])
+        return Push([_PREFIXES[kind] + verb, name, count])
+
+    def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
+        session = self._session
+        if session.write_buffer.size_bytes + len(message) > UNSENT_BYTES_MAX:
+            session.disconnect(f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind")
+        session.push(Push([_PREFIXES[kind] + b"message", *([name] if kind is PATTERN else []), channel, message]))
+        return not session.closing
+
+
+def subscribe(kind: SubscriptionKind, request: Request) -> Reply:
+    if request.session.closing:  # EXEC continues after a disconnect, and nothing would end the subscription
+        return None
+    return request.session.state(Subscriber).subscribe(kind, request.args[1:])
+
+
+def unsubscribe(kind: SubscriptionKind, request: Request) -> Reply:
+    return request.session.state(Subscriber).unsubscribe(kind, request.args[1:])
+
+
+def publish(kind: SubscriptionKind, request: Request) -> Reply:
+    _, channel, message = request.args
+    if len(message) > MESSAGE_BYTES_MAX:
+        raise RedisError(
+            f"ERR a message of {len(message)} bytes is over the limit of {MESSAGE_BYTES_MAX}; publish it in parts"
+        )
+    return request.broker.pubsub.publish(kind, channel, message)
+
+
+def channels(kind: SubscriptionKind, request: Request) -> Reply:
+    _, subcommand, *patterns = request.args
+    if len(patterns) > 1:
+        raise RedisError(
+            f"ERR unknown subcommand or wrong number of arguments for '{text(subcommand)}'. Try PUBSUB HELP."
+        )
+    return request.broker.pubsub.channels(kind, patterns[0] if patterns else b"*")
+
+
+async def count_subscribers(kind: SubscriptionKind, request: Request) -> Reply:
+    names = request.args[2:]
+    counts = await request.broker.pubsub.count(kind, names).wait()
+    return [item for name in names for item in (name, counts[name])]
+
+
+async def count_patterns(request: Request) -> Reply:
+    return len(await request.broker.pubsub.count(PATTERN, None).wait())
+
+
+HANDLERS: Handlers = {
+    "SUBSCRIBE": Command(partial(subscribe, CHANNEL), -2),
+    "PSUBSCRIBE": Command(partial(subscribe, PATTERN), -2),
+    "SSUBSCRIBE": Command(partial(subscribe, SHARD), -2),
+    "UNSUBSCRIBE": Command(partial(unsubscribe, CHANNEL), -1),
+    "PUNSUBSCRIBE": Command(partial(unsubscribe, PATTERN), -1),
+    "SUNSUBSCRIBE": Command(partial(unsubscribe, SHARD), -1),
+    "PUBLISH": Command(partial(publish, CHANNEL), 3),
+    "SPUBLISH": Command(partial(publish, SHARD), 3),
+    "PUBSUB CHANNELS": Command(partial(channels, CHANNEL), -2),
+    "PUBSUB SHARDCHANNELS": Command(partial(channels, SHARD), -2),
+    "PUBSUB NUMSUB": Command(partial(count_subscribers, CHANNEL), -2),
+    "PUBSUB SHARDNUMSUB": Command(partial(count_subscribers, SHARD), -2),
+    "PUBSUB NUMPAT": Command(count_patterns, 2),
+}
