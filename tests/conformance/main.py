@@ -11,12 +11,12 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from tests.compare.processes import CompareFailed
-from tests.conformance import amqp, kafka, sqs
+from tests.conformance import amqp, kafka, redis, sqs
 from tests.conformance.isolated import run_isolated
 from tests.conformance.sources import conformance_cache, digest, venv
 from tests.conformance.suite import PASSED, SKIPPED, Results
 
-PROTOCOLS = {"amqp": amqp, "kafka": kafka, "sqs": sqs}
+PROTOCOLS = {"amqp": amqp, "kafka": kafka, "redis": redis, "sqs": sqs}
 EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
 MESSAGE_CHARACTERS = 200
 

@@ -54,7 +54,7 @@ class Source:
         paths = {"Etc::SourceList": "sources.list", "Etc::SourceParts": "-", "State::Lists": "lists", "Cache": ""}
         apt = ("env", "-C", folder, "apt-get", *(f"-oDir::{key}={folder / name}" for key, name in paths.items()))
         run(*apt, "update")
-        run(*apt, "source", "--download-only", f"{self.package}={self.version}")
+        run(*apt, "source", "--download-only", "--tar-only", f"{self.package}={self.version}")
         return next(folder.glob("*.orig.tar.[gx]z"))
 
 

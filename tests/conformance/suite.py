@@ -30,6 +30,8 @@ class Suite:
     """Paths in the source tree, each with the file in this directory that replaces it."""
     variables: tuple[str, ...] = ()
     """Environment variables, as NAME=VALUE."""
+    selected: str = ""
+    """A pytest keyword; only the tests that have it are run."""
 
     def run(self, processes: Processes, python: Path, pattern: str) -> Results:
         """Run the tests whose names contain `pattern`. Raises CompareFailed if the suite gives no report."""
@@ -42,7 +44,8 @@ class Suite:
             command += ["--test-reporter=junit", f"--test-reporter-destination={report}"]
             command += [f"--test-name-pattern={pattern}"] if pattern else []
         else:
-            keywords = [*([f"({pattern})"] if pattern else []), *(f"not {word}" for word in self.excluded)]
+            keywords = [f"({word})" for word in (pattern, self.selected) if word]
+            keywords += [f"not {word}" for word in self.excluded]
             command = [python, "-m", "pytest", "-v", "--tb=short", f"--rootdir={tree}", f"--junitxml={report}"]
             command += [f"--timeout={TEST_TIMEOUT_S}", "-o", "log_cli=false", "-k", " and ".join(keywords)]
         try:

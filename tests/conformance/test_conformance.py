@@ -6,6 +6,7 @@ from xml.etree import ElementTree
 
 from tests.conformance.main import differences
 from tests.conformance.suite import FAILED, PASSED, SKIPPED, read_junit
+from tests.conformance.tcl_suite import read_log
 
 
 def test_reads_reports_of_pytest_and_node():
@@ -35,3 +36,20 @@ def test_failed_skipped_and_missing_tests_need_a_reason():
     plait = {"good": (PASSED, ""), "skipped": (SKIPPED, "")} | dict.fromkeys(["failed", "bad"], (FAILED, ""))
     expected = {"failed": None, "skipped": None, "missing": None, "known[1]": "a reason"}
     assert differences(peer, plait, {"known*": "a reason"}) == expected
+
+
+def test_reads_the_log_of_the_tcl_tests():
+    log = """[ok]: good (3 ms)
+[err]: twice in tests/unit/type/stream.tcl
+Expected 1
+[ok]: twice (0 ms)
+[ignore]: slow: Tag: needs:debug denied
+[TIMEOUT]: clients state report follows.
+sock5 => (IN PROGRESS) blocked
+"""
+    assert read_log(log) == {
+        "good": (PASSED, ""),
+        "twice": (FAILED, "Expected 1"),
+        "slow: Tag: needs:debug denied": (SKIPPED, ""),
+        "blocked": (FAILED, "timed out"),
+    }
