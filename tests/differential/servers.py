@@ -46,7 +46,7 @@ def rabbitmq_server(folder: Path) -> Iterator[pika.BlockingConnection]:
     programs = glob("/usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server")
     program = _installed("rabbitmq-server", programs[0] if programs else None)
     epmd = _installed("epmd", shutil.which("epmd"))
-    port, names_port, nodes_port = _free_ports(3)
+    port, names_port, nodes_port = free_ports(3)
     log = folder / "rabbitmq.log"
     environment = rabbitmq_environment(folder, port, names_port, nodes_port)
     with (
@@ -124,7 +124,7 @@ def _until_ready(
             time.sleep(READY_POLL_S)
 
 
-def _free_ports(count: int) -> list[int]:
+def free_ports(count: int) -> list[int]:
     """Return unused loopback ports."""
     sockets = [socket.socket() for _ in range(count)]
     for each in sockets:

@@ -1,0 +1,116 @@
+"""Sends the same random commands to the Redis gateway and to Redis 8.8, and compares every reply.
+
+Replies keep their RESP types and error texts. PLAIT_HISTORIES sets the number of seeds for each protocol version.
+"""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from tests.compare.processes import Processes
+from tests.conformance import redis as servers
+from tests.differential.histories import HISTORIES
+from tests.differential.servers import free_ports
+from tests.differential.stream_commands import IDLE_MS, Command, history
+
+pytestmark = pytest.mark.verify
+NOT_COMPARED = {b"$radix-tree-keys", b"$radix-tree-nodes"}
+TIMES = {b"$idle", b"$inactive", b"$seen-time", b"$active-time"}
+DELIVERIES = {"XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
+
+
+class Connection:
+    """A client that keeps each value's type byte, which client libraries discard."""
+
+    def __init__(self, stream) -> None:
+        self.stream = stream
+
+    def call(self, *command: str):
+        words = [word.encode() for word in command]
+        self.stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in words))
+        self.stream.flush()
+        return self._read()
+
+    def _read(self):
+        line = self.stream.readline()[:-2]
+        assert line, "the server closed the connection"
+        kind, size = line[:1], line[1:]
+        if kind not in b"$=*%~" or size == b"-1":
+            return line
+        if kind in b"$=":
+            return kind + self.stream.read(int(size) + 2)[:-2]
+        return [kind, *(self._read() for _ in range(int(size) * (2 if kind == b"%" else 1)))]
+
+
+@pytest.fixture(scope="module")
+def connections(tmp_path_factory):
+    """A connection to Redis, and one to Plait."""
+    if not shutil.which("micromamba"):
+        pytest.skip("micromamba is needed to install Redis 8.8")
+    servers.install_peer()
+    with ExitStack() as stack:
+        connections = []
+        for start, port in zip((servers.start_peer, servers.start_plait), free_ports(2), strict=True):
+            start(stack.enter_context(Processes(tmp_path_factory.mktemp("redis") / "server")), port)
+            connected = stack.enter_context(socket.create_connection((servers.HOST, port), timeout=30))
+            connections.append(Connection(stack.enter_context(connected.makefile("rwb"))))
+        yield connections
+
+
+def comparable(reply):
+    """Round times, and drop the sizes of Redis's data structures."""
+    if not isinstance(reply, list):
+        return reply
+    values = [
+        b"?" if name in NOT_COMPARED else _rounded(value) if name in TIMES else comparable(value)
+        for name, value in zip([b"", *(v if isinstance(v, bytes) else b"" for v in reply)], reply, strict=False)
+    ]
+    # Pending entries and claimed entries end with a time and a delivery count.
+    if len(values) in (4, 5) and all(value[:1] == b":" for value in values[-2:]) and b"-" in values[1]:
+        values[-2] = _rounded(values[-2])
+    return values
+
+
+def _rounded(value: bytes):
+    """Turn a duration or a timestamp into a multiple of IDLE_MS."""
+    if (ms := int(value[1:])) < 0:
+        return value
+    return round(min(ms, abs(time.time() * 1000 - ms)) / IDLE_MS)
+
+
+def mismatch(connections, commands: list[Command]) -> tuple[int, object, object] | None:
+    """Return the index of the first command whose replies differ, and the replies of Redis and Plait."""
+    for index, command in enumerate([("FLUSHALL",), *commands], -1):
+        expected, actual = (comparable(connection.call(*command)) for connection in connections)
+        if expected != actual:
+            return index, expected, actual
+        if command[0] in DELIVERIES:
+            time.sleep(0.001)  # CLAIM sorts by delivery time, so two deliveries must not share a millisecond
+    return None
+
+
+def shortened(connections, commands: list[Command]) -> list[Command]:
+    """Remove commands while the last one still gives the first mismatch."""
+    for size in (16, 4, 1):
+        for at in reversed(range(0, len(commands) - size, size)):
+            shorter = commands[:at] + commands[at + size :]
+            if (found := mismatch(connections, shorter)) and found[0] == len(shorter) - 1:
+                commands = shorter
+    return commands
+
+
+@pytest.mark.parametrize("seed", range(2 * (HISTORIES or 15)))
+def test_replies_match_redis(connections, seed):
+    protocol, commands = 2 + seed % 2, history(seed)
+    for connection in connections:
+        connection.call("HELLO", str(protocol))
+    if found := mismatch(connections, commands):
+        commands = shortened(connections, commands[: found[0] + 1])
+        _, expected, actual = mismatch(connections, commands) or found
+        lines = [" ".join(word or '""' for word in command) for command in commands]
+        pytest.fail("\n".join([f"HELLO {protocol}", *lines, f"Redis: {expected}", f"Plait: {actual}"]), False)
