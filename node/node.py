@@ -30,6 +30,7 @@ from cluster.model.commands import (
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import FEATURES
+from cluster.model.key_commands import KeyCommand
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.access.dead_letter_router import CatalogueRouter
@@ -553,6 +554,10 @@ class Node:
 
     def _apply_catalogue_change(self, result: Result | None) -> None:
         self._catalogue_changed(result)
+        self.broker.keys.reconcile()
+        if result is not None and isinstance(result.command, KeyCommand):
+            self.metadata.broadcast_commit()  # the node that forwarded the command waits for it
+            return
         if result is None or isinstance(result.command, Definition | AccountCommand):
             self.broker.access.reconcile()
             self.metadata.broadcast_commit()  # so that other nodes do not wait for a heartbeat to enforce it

@@ -14,6 +14,7 @@ import cbor2
 from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
+from cluster.catalogue.keys import NO_KEYS, Keys
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.account_commands import AccountCommand
@@ -38,6 +39,7 @@ from cluster.model.commands import (
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import ACCOUNTING_FEATURE, ACTIVATION_FEATURE, FIRST_FEATURE, check_features
+from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
@@ -51,7 +53,7 @@ from replication.runtime.environment import Buffer
 SNAPSHOT_FORMAT = 3
 """Snapshot format that adds the feature level, cluster settings, virtual hosts, exchanges and users."""
 SECTIONS_SNAPSHOT_FORMAT = 4
-"""Snapshot format that adds named sections for shared subscriptions and authentication, if either is in use."""
+"""Snapshot format that adds named sections for shared subscriptions, authentication and keys, if any is in use."""
 FIRST_SNAPSHOT_FORMAT = 2
 """Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
@@ -112,6 +114,7 @@ class Catalogue:
         """Virtual hosts, exchanges, bindings, users and permissions."""
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
+        self.keys = Keys(self._topics)
         self.features_used = FIRST_FEATURE
         """The feature level in use. A node must support it to join."""
 
@@ -249,6 +252,9 @@ class Catalogue:
             case ActivateFeatures():
                 self._activate_features(command)
                 return None
+            case ChangeKeys() | ExpireKeys():
+                self._change_keys(command)
+                return None
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
         self._define(command)
@@ -369,6 +375,7 @@ class Catalogue:
         self._topics.remove(topic)
         self.definitions.topic_deleted(topic.name)
         self.subscriptions.topic_deleted(topic.topic_id)
+        self.keys.remove(topic.name)
         for group in topic.groups:
             self._assignments.drop(group)
         return topic
@@ -393,6 +400,7 @@ class Catalogue:
 
     def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, avoid: Sequence[int]) -> Topic:
         groups = self._new_groups(settings.partitions, settings, avoid)
+        self.keys.remove(name)
         return self._topics.add(kind, name, settings, groups, created_ms)
 
     def _new_groups(self, count: int, settings: Settings, avoid: Sequence[int]) -> tuple[int, ...]:
@@ -437,6 +445,17 @@ class Catalogue:
         if changed:
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)
+
+    def _change_keys(self, command: KeyCommand) -> None:
+        needed = feature_of(command)
+        check_features(needed, self.features_supported)
+        now_ms = max(self.log_time_ms, command.log_time_ms)
+        if isinstance(command, ExpireKeys):
+            self.keys.expire(now_ms)
+        elif not self.keys.change(command, now_ms):
+            return
+        self._bump_version(now_ms)
+        self.features_used = max(self.features_used, needed)
 
     # Replicas
 
@@ -516,6 +535,8 @@ class Catalogue:
             sections["authentication"] = self.accounts.decoy_key
         if access_keys := self.accounts.keys.to_snapshot():
             sections["access_keys"] = access_keys
+        if self.keys:
+            sections["keys"] = self.keys.to_snapshot()
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -541,6 +562,7 @@ class Catalogue:
         self.accounts.decoy_key = sections[0].get("authentication", b"") if sections else b""
         self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
+        self.keys.restore(*(sections[0].get("keys", NO_KEYS) if sections else NO_KEYS))
 
 
 def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:

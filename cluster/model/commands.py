@@ -21,6 +21,7 @@ from cluster.model.features import (
     EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,
 )
+from cluster.model.key_commands import KEY_NUMBERS, KeyCommand
 from cluster.model.names import feature_of_name
 from cluster.model.subscription_commands import (
     SUBSCRIPTION_NUMBERS,
@@ -228,6 +229,7 @@ Command = (
     | SubscriptionCommand
     | ActivateFeatures
     | AccountCommand
+    | KeyCommand
 )
 
 _NUMBERS: dict[type[Command], int] = {
@@ -249,6 +251,7 @@ _NUMBERS: dict[type[Command], int] = {
     **NUMBERS,
     **ACCOUNT_NUMBERS,
     **SUBSCRIPTION_NUMBERS,
+    **KEY_NUMBERS,
 }
 _REQUIRED_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
 """The original field count of commands that later gained optional fields."""
@@ -278,7 +281,7 @@ def feature_of(command: Command) -> int:
 def _feature_of_kind(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
-    if isinstance(command, ChangeSubscription | ChangeTopicIf):
+    if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):
         return ACCOUNTING_FEATURE
     if isinstance(command, ChangeTopic) and "max_age_ms" in command.settings:
         return ACCOUNTING_FEATURE

@@ -1,6 +1,8 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
 from cluster.auth.principal import ANONYMOUS
+from cluster.catalogue.keys import KeyOutcome
+from cluster.model.key_commands import ChangeKeys
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.permissions import Grant
@@ -13,6 +15,7 @@ from node.broker.declared_queues import QueueStatus
 from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.facade import Broker
 from node.broker.glob import compile_glob
+from node.broker.keys import KeyState
 from node.broker.pubsub import SubscriptionKind
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import (
@@ -65,6 +68,7 @@ __all__ = [
     "BindingInfo",
     "Broker",
     "BrokerSession",
+    "ChangeKeys",
     "ClusterStatus",
     "ConsumerOptions",
     "Decision",
@@ -78,6 +82,8 @@ __all__ = [
     "GroupPartition",
     "GroupSummary",
     "GroupTopic",
+    "KeyOutcome",
+    "KeyState",
     "LeasedRun",
     "Located",
     "MessageTrace",

@@ -22,6 +22,7 @@ from node.broker.exchange_publisher import ExchangePublisher
 from node.broker.exchanges import ExchangeAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.kafka_groups import KafkaGroups
+from node.broker.keys import KeyService
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
 from node.broker.pubsub import PubSub
@@ -90,6 +91,7 @@ class Broker:
             metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions
         )
         self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
+        self.keys = KeyService(metadata, tasks, clock, self.admin)
         self.auth = Authenticator(metadata, tasks, clock)
         self.users = UserAdmin(metadata, tasks, clock)
         self.cluster = ClusterAdmin(metadata, tasks, status)

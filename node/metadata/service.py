@@ -37,6 +37,7 @@ from cluster.model.commands import (
 )
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import check_features
+from cluster.model.key_commands import KeyCommand
 from cluster.model.nodes import Node
 from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
 from node.groups.command_replica import CommandReplica
@@ -350,9 +351,9 @@ class Metadata:
 
 
 def _is_urgent(command: Command) -> bool:
-    """Return whether a command may be on the path of a temporary queue, which waits for no election."""
+    """Return whether a command is for a key or perhaps a temporary queue, which wait for no election."""
     is_exclusive = isinstance(command, CreateTopic) and bool(command.settings.get("exclusive"))
-    return is_exclusive or isinstance(command, DeleteTopic)
+    return is_exclusive or isinstance(command, DeleteTopic | KeyCommand)
 
 
 def _producer_id_base(cluster_id: str) -> int:

@@ -18,6 +18,7 @@ from node.broker.exchange_publisher import ExchangePublisher
 from node.broker.exchanges import ExchangeAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.kafka_groups import KafkaGroups
+from node.broker.keys import KeyService
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
 from node.broker.pubsub import PubSub
@@ -54,6 +55,7 @@ class Services(Protocol):
     exchanges: ExchangeAdmin
     groups: ConsumerGroups
     kafka_groups: KafkaGroups
+    keys: KeyService
     logs: TopicLogs
     offsets: CommittedOffsets
     permissions: PermissionAdmin

@@ -11,6 +11,7 @@ from node.broker.access.fanouts import SessionFanouts
 from node.broker.access.groups import SessionGroups, SessionOffsets
 from node.broker.access.guard import Guard
 from node.broker.access.kafka_groups import SessionKafkaGroups
+from node.broker.access.keys import SessionKeys
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.namespace import Namespace
 from node.broker.access.pubsub import SessionPubSub
@@ -41,6 +42,7 @@ class BrokerSession:
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)
         self.declared = SessionDeclaredQueues(broker, guard)
+        self.keys = SessionKeys(broker, guard)
         self.replies = SessionReplies(broker, guard)
         self.subscriptions = SessionSubscriptions(broker, guard)
         self.publisher = SessionPublisher(broker, guard)

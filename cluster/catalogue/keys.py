@@ -1,0 +1,175 @@
+"""The catalogue's table of small strings, and of the deadlines of strings and topics.
+
+Strings share their names with topics and queues. Creating a topic or queue replaces a string of the same name.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from math import inf
+from typing import Any, NamedTuple
+
+from cluster.catalogue.topics import Topics
+from cluster.model.key_commands import ChangeKeys
+from plait.wire.errors import BadRequest, LimitReached, NotFound, OutcomeUnknown, WrongKind
+
+VALUE_BYTES_MAX = 256 * 1_024
+STRINGS_BYTES_MAX = 32 * 1_048_576
+"""Maximum size of all strings of a cluster, with their names and ENTRY_BYTES each."""
+OUTCOMES_BYTES_MAX = 4 * 1_048_576
+"""Maximum size of the outcomes that are kept for repeated requests, with ENTRY_BYTES each."""
+ENTRY_BYTES = 256
+DEADLINE_MS_MAX = 2**63 - 1
+NO_KEYS: Sequence[Any] = ({}, {}, [], {})
+"""The snapshot of an unused table."""
+
+
+class KeyOutcome(NamedTuple):
+    matched: int
+    """How many keys met the conditions."""
+    previous: bytes | None
+
+
+class Keys:
+    """Only the catalogue modifies the table. Expired keys stay in it until `expire` is called."""
+
+    def __init__(self, topics: Topics) -> None:
+        self._topics = topics
+        self.restore(*NO_KEYS)
+
+    def __bool__(self) -> bool:
+        return bool(self._outcomes)  # the latest one is always kept
+
+    def is_expired(self, name: str, now_ms: int) -> bool:
+        return self.deadlines.get(name, inf) <= now_ms
+
+    def expired(self, now_ms: int) -> list[str]:
+        return [name for name, deadline_ms in self.deadlines.items() if deadline_ms <= now_ms]
+
+    def outcome(self, request: Sequence[int]) -> KeyOutcome | None:
+        """Return the outcome of a recently applied request."""
+        return self._outcomes.get(tuple(request))
+
+    def change(self, command: ChangeKeys, now_ms: int) -> bool:
+        """Apply a command and return whether it is new. Raises PlaitError without changing anything."""
+        node, *position = request = tuple(command.request)
+        if request in self._outcomes:
+            return False
+        if position <= self._forgotten.get(node, []):
+            raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
+        names = list(dict.fromkeys(command.names))
+        for name in names:
+            self._check_kind(name, command.topic_id)
+        previous = self._value(names[0], now_ms) if command.wants_previous else None
+        deadlines = {name: self._new_deadline(command, name, now_ms) for name in names}
+        matched = [name for name in names if self._matches(command, name, deadlines[name], now_ms)]
+        if command.action == "set":
+            self._check_room(matched, command.value)
+        for name in matched:
+            if command.action != "expire":
+                self.remove(name)
+            if command.action == "set":
+                self.strings[name] = command.value
+                self._strings_bytes += _size_bytes(name, command.value)
+            if command.action != "delete":
+                self._set_deadline(name, deadlines[name])
+        self._remember(request, KeyOutcome(len(matched), previous))
+        return True
+
+    def expire(self, now_ms: int) -> None:
+        """Remove expired strings. An expired topic keeps its deadline until it is deleted."""
+        for name in self.expired(now_ms):
+            if name in self.strings:
+                self.remove(name)
+
+    def remove(self, name: str) -> None:
+        self.deadlines.pop(name, None)
+        if name in self.strings:
+            self._strings_bytes -= _size_bytes(name, self.strings.pop(name))
+
+    def _value(self, name: str, now_ms: int) -> bytes | None:
+        return None if self.is_expired(name, now_ms) else self.strings.get(name)
+
+    def _check_kind(self, name: str, topic_id: int) -> None:
+        topic = self._topics.get(name)
+        if topic_id and (topic is None or topic.topic_id != topic_id):
+            raise NotFound(f"{name} was deleted; nothing was changed")
+        if topic is not None and not topic_id:
+            raise WrongKind(f"{name} is a {topic.kind}, not a string; nothing was changed")
+
+    def _check_room(self, names: list[str], value: bytes) -> None:
+        added = sum(_size_bytes(name, value) for name in names)
+        freed = sum(_size_bytes(name, self.strings[name]) for name in names if name in self.strings)
+        if self._strings_bytes + added - freed > STRINGS_BYTES_MAX:
+            raise LimitReached(
+                f"{names[0]} was not set: a cluster's strings take at most {STRINGS_BYTES_MAX:,} bytes; "
+                "delete some, or set them with an expiry"
+            )
+
+    def _deadline(self, name: str, now_ms: int) -> float:
+        return inf if self.is_expired(name, now_ms) else self.deadlines.get(name, inf)
+
+    def _new_deadline(self, command: ChangeKeys, name: str, now_ms: int) -> float:
+        current = self._deadline(name, now_ms)
+        start = {"never": inf, "keep": current, "at": 0, "after": now_ms, "extend": current}[command.deadline]
+        return start + command.deadline_ms
+
+    def _matches(self, command: ChangeKeys, name: str, deadline: float, now_ms: int) -> bool:
+        value, current = self._value(name, now_ms), self._deadline(name, now_ms)
+        exists = not self.is_expired(name, now_ms) if command.topic_id else value is not None
+        holds = {
+            "absent": not exists,
+            "present": exists,
+            "equal": value == command.token,
+            "different": value != command.token,
+            "persistent": current == inf,
+            "volatile": current != inf,
+            "later": deadline > current,
+            "earlier": deadline < current,
+        }
+        return (exists or command.action == "set") and all(holds[each] for each in command.conditions)
+
+    def _set_deadline(self, name: str, deadline: float) -> None:
+        if deadline == inf:
+            self.deadlines.pop(name, None)
+        else:
+            self.deadlines[name] = max(0, min(int(deadline), DEADLINE_MS_MAX))
+
+    def _remember(self, request: tuple[int, ...], outcome: KeyOutcome) -> None:
+        self._outcomes[request] = outcome
+        self._outcomes_bytes += _size_bytes("", outcome.previous)
+        while self._outcomes_bytes > OUTCOMES_BYTES_MAX:
+            (node, *position), oldest = self._outcomes.popitem(last=False)
+            self._outcomes_bytes -= _size_bytes("", oldest.previous)
+            self._forgotten[node] = max(position, self._forgotten.get(node, []))
+
+    def to_snapshot(self) -> list[Any]:
+        outcomes = [[*request, *outcome] for request, outcome in self._outcomes.items()]
+        return [self.strings, self.deadlines, outcomes, self._forgotten]
+
+    def restore(
+        self,
+        strings: dict[str, bytes],
+        deadlines: dict[str, int],
+        outcomes: list[list[Any]],
+        forgotten: dict[int, list[int]],
+    ) -> None:
+        self.strings = dict(strings)
+        self.deadlines = dict(deadlines)
+        """When strings and topics expire, in milliseconds since the epoch."""
+        self._outcomes = OrderedDict((tuple(row[:3]), KeyOutcome(*row[3:])) for row in outcomes)
+        self._forgotten = dict(forgotten)  # by node: the highest [incarnation, number] of a dropped outcome
+        self._strings_bytes = sum(map(_size_bytes, strings, strings.values()))
+        self._outcomes_bytes = sum(_size_bytes("", each.previous) for each in self._outcomes.values())
+
+
+def check_value(value: bytes) -> None:
+    if len(value) > VALUE_BYTES_MAX:
+        raise BadRequest(
+            f"a string has at most {VALUE_BYTES_MAX:,} bytes, not {len(value):,}; add larger values to a stream"
+        )
+
+
+def _size_bytes(name: str, value: bytes | None) -> int:
+    return ENTRY_BYTES + len(name) + len(value or b"")

@@ -1,0 +1,180 @@
+"""Redis keys: small strings in the catalogue, and topics that may have a deadline.
+
+Every operation waits through an election of the catalogue's leader and takes effect at most once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import count
+from typing import Any, TypeVar
+
+import trio
+
+from cluster.catalogue.keys import KeyOutcome, check_value
+from cluster.catalogue.topics import Topic
+from cluster.model.key_commands import ChangeKeys, ExpireKeys
+from cluster.model.names import check_topic_name
+from node.broker.admin import TopicAdmin
+from node.broker.requests import spawn_request
+from node.metadata.service import Metadata
+from node.routing.rpc_client import is_transient
+from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+T = TypeVar("T")
+FAILOVER_WAIT_MS = 10_000
+"""How long an operation is retried while the catalogue has no leader."""
+RETRY_MS = 25
+EXPIRY_INTERVAL_MS = 250
+"""Interval between searches for expired keys, while any key has a deadline."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyState:
+    """What a name refers to: a string (`value`), or a topic or queue."""
+
+    value: bytes | None
+    topic: Topic | None
+    deadline_ms: int | None
+    ttl_ms: int | None
+
+
+class KeyService:
+    """Reads and changes keys, and deletes the expired ones (`Broker.keys`)."""
+
+    def __init__(self, metadata: Metadata, tasks: Tasks, clock: Clock, admin: TopicAdmin) -> None:
+        self._metadata = metadata
+        self._catalogue = metadata.catalogue
+        self._table = metadata.catalogue.keys
+        self._tasks = tasks
+        self._clock = clock
+        self._admin = admin
+        self._numbers = count(1)
+        self._is_expiring = False
+        self.changed = trio.Event()
+        """Set, and replaced, when the local catalogue changes."""
+        self.reconcile()
+
+    def reconcile(self) -> None:
+        """React to a change of the local catalogue."""
+        changed, self.changed = self.changed, trio.Event()
+        changed.set()
+        if self._table.deadlines and not self._is_expiring:
+            self._is_expiring = True
+            self._tasks.spawn("keys/expiry", self._expire_periodically)
+
+    def peek(self, name: str) -> KeyState | None:
+        """Look up a name in the local catalogue, which may be behind. An expired key is missing."""
+        topic, value = self._catalogue.topic(name), self._table.strings.get(name)
+        if value is None and (topic is None or topic.internal):
+            return None
+        deadline_ms = self._table.deadlines.get(name)
+        if deadline_ms is None:
+            return KeyState(value, topic, None, None)
+        ttl_ms = deadline_ms - self._now_ms()
+        return KeyState(value, topic, deadline_ms, ttl_ms) if ttl_ms > 0 else None
+
+    def local_names(self) -> list[str]:
+        """List the strings and topics in the local catalogue. Some may have expired."""
+        return [*self._table.strings, *(topic.name for topic in self._catalogue.topics("topic"))]
+
+    def refresh(self) -> Promise[None]:
+        """Bring the local catalogue up to date, which makes the next `peek` linearizable."""
+        return spawn_request(self._tasks, "keys-refresh", self._through_failover(self._metadata.read_barrier))
+
+    def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
+        """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
+        return spawn_request(self._tasks, "keys-create", self._create_topic(name, settings))
+
+    def delete_topic(self, topic: Topic) -> Promise[bool]:
+        """Delete a topic, and resolve with whether it still existed."""
+        return spawn_request(self._tasks, "keys-delete", self._delete_topic(topic))
+
+    def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
+        """Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic."""
+        return spawn_request(self._tasks, "keys-change", self._change(command))
+
+    async def _create_topic(self, name: str, settings: dict[str, Any]) -> None:
+        await self._delete_if_expired([name])
+        with suppress(AlreadyExists, NotFound):
+            await self._through_failover(lambda: self._admin.create("topic", name, settings).wait())
+
+    async def _delete_topic(self, topic: Topic) -> bool:
+        may_have_deleted = False
+
+        async def attempt() -> bool:
+            nonlocal may_have_deleted
+            try:
+                await self._admin.delete(topic.name, topic.topic_id).wait()
+            except NotFound:
+                return may_have_deleted
+            except OutcomeUnknown:
+                may_have_deleted = True
+                raise
+            return True
+
+        return await self._through_failover(attempt)
+
+    async def _change(self, command: ChangeKeys) -> KeyOutcome:
+        check_value(command.value)
+        if command.action == "set":
+            for name in command.names:
+                check_topic_name(name)
+        metadata = self._metadata
+        if not command.topic_id:
+            await self._delete_if_expired(command.names)
+        request = [metadata.node_id, metadata.incarnation, next(self._numbers)]
+        await self._through_failover(
+            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms()))
+        )
+        outcome = self._table.outcome(request)
+        if outcome is None:
+            raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
+        return outcome
+
+    async def _delete_if_expired(self, names: list[str]) -> None:
+        """Free the names that expired topics still hold."""
+        now_ms = self._now_ms()
+        if any(self._table.is_expired(name, now_ms) and name not in self._table.strings for name in names):
+            await self._expire(names)
+
+    async def _expire_periodically(self) -> None:
+        while self._table.deadlines:
+            if self._metadata.replica.ready and (names := self._table.expired(self._now_ms())):
+                with suppress(PlaitError):  # the next search tries again
+                    await self._expire(names)
+            await self._sleep(EXPIRY_INTERVAL_MS)
+        self._is_expiring = False
+
+    async def _expire(self, names: list[str]) -> None:
+        # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.
+        await self._through_failover(lambda: self._metadata.submit(ExpireKeys(self._clock.wall_ms())))
+        for name in names:
+            topic = self._catalogue.topic(name)
+            if topic is not None and self._table.is_expired(name, self._catalogue.log_time_ms):
+                await self._delete_topic(topic)
+
+    async def _through_failover(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        until_ns = self._clock.monotonic_ns() + FAILOVER_WAIT_MS * 1_000_000
+        unknown: PlaitError | None = None
+        while True:
+            try:
+                return await attempt()
+            except PlaitError as error:
+                if not is_transient(error):
+                    raise
+                if isinstance(error, OutcomeUnknown):
+                    unknown = error
+                if self._clock.monotonic_ns() >= until_ns:
+                    raise unknown or error
+            await self._sleep(RETRY_MS)
+
+    async def _sleep(self, duration_ms: int) -> None:
+        await self._clock.sleep_until(self._clock.monotonic_ns() + duration_ms * 1_000_000)
+
+    def _now_ms(self) -> int:
+        return max(self._clock.wall_ms(), self._catalogue.log_time_ms)
