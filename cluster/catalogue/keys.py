@@ -122,7 +122,6 @@ class Keys:
             "absent": not exists,
             "present": exists,
             "equal": value == command.token,
-            "different": value != command.token,
             "persistent": current == inf,
             "volatile": current != inf,
             "later": deadline > current,

@@ -20,7 +20,7 @@ class ChangeKeys:
     """
     deadline_ms: int = 0
     conditions: list[str] = field(default_factory=list, hash=False)
-    """Any of "absent", "present", "equal" or "different" (value and `token`), "persistent" (no deadline),
+    """Any of "absent", "present", "equal" (the value is `token`), "persistent" (no deadline),
     "volatile" (has one), and "later" or "earlier" (the new deadline and the current one).
     """
     token: bytes = b""

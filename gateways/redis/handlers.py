@@ -1,6 +1,7 @@
 """All commands of the gateway."""
 
 from gateways.redis import (
+    expiry,
     groups,
     handshake,
     keyspace,
@@ -18,6 +19,7 @@ from gateways.redis import (
 from gateways.redis.table import Handlers
 
 HANDLERS: Handlers = {
+    **expiry.HANDLERS,
     **groups.HANDLERS,
     **handshake.HANDLERS,
     **keyspace.HANDLERS,

@@ -3,6 +3,7 @@
 from cluster.auth.principal import ANONYMOUS
 from cluster.catalogue.keys import KeyOutcome
 from cluster.model.key_commands import ChangeKeys
+from cluster.model.names import check_topic_name
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.permissions import Grant
@@ -118,5 +119,6 @@ __all__ = [
     "TraceQuery",
     "TransactionInfo",
     "TransactionKey",
+    "check_topic_name",
     "compile_glob",
 ]

@@ -5,6 +5,7 @@ Strings need the read and write permissions of their names. Creating, deleting o
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -37,13 +38,14 @@ class SessionKeys:
         state = self._broker.keys.peek(self._guard.key("read", name))
         return None if state is None else state.value
 
-    def local_names(self) -> list[str]:
+    def local_keys(self) -> Iterator[tuple[str, KeyState]]:
+        """Iterate over the names on which the user has any right, like `peek`. The caller may pause."""
         guard = self._guard
         guard.require_login()
-        keys = self._broker.keys.local_names()
-        return [
-            guard.names.unqualify(key) for key in keys if guard.names.has(key) and guard.is_granted(key, *RIGHTS)
-        ]
+        for key in self._broker.keys.local_names():
+            is_visible = guard.names.has(key) and guard.is_granted(key, *RIGHTS)
+            if is_visible and (state := _without_value(self._broker.keys.peek(key))):
+                yield guard.names.unqualify(key), state
 
     def require(self, right: Right, name: str) -> None:
         """Raise PermissionDenied unless the user has `right`, so that a command can check all its keys first."""
@@ -65,7 +67,7 @@ class SessionKeys:
     def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
         guard = self._guard
         keys = [guard.key("configure" if command.topic_id else "write", name) for name in command.names]
-        if command.wants_previous or {"equal", "different"} & {*command.conditions}:
+        if command.wants_previous or "equal" in command.conditions:
             for key in keys:
                 guard.require("read", key)
         if command.topic_id:

@@ -1,0 +1,82 @@
+"""The EXPIRE and TTL commands."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from gateways.redis.arguments import integer
+from gateways.redis.errors import RedisError, text
+from gateways.redis.keys import Keys, type_of
+from gateways.redis.replies import Reply
+from gateways.redis.session import Request
+from gateways.redis.table import Command, Handlers
+from node.broker import ChangeKeys
+from plait.wire.errors import NotFound, WrongKind
+
+CONDITIONS = {b"NX": "persistent", b"XX": "volatile", b"GT": "later", b"LT": "earlier"}
+MISSING, PERSISTENT = -2, -1
+
+
+def expire_time_ms(request: Request, argument: bytes, deadline: str, unit_ms: int, positive: bool = False) -> int:
+    """Parse a duration (`deadline` is "after") or a point in time ("at"). Raises RedisError."""
+    time_ms = integer(argument) * unit_ms
+    start_ms = request.session.env.clock.wall_ms() if deadline == "after" else 0
+    if not (1 if positive else -(2**63)) <= time_ms < 2**63 - start_ms:
+        raise RedisError(f"ERR invalid expire time in '{text(request.args[0]).lower()}' command")
+    return time_ms
+
+
+async def expire(deadline: str, unit_ms: int, request: Request) -> Reply:
+    for option in request.args[3:]:
+        if option.upper() not in CONDITIONS:
+            raise RedisError(f"ERR Unsupported option {text(option)}")
+    options = {option.upper() for option in request.args[3:]}
+    if b"NX" in options and len(options) > 1:
+        raise RedisError("ERR NX and XX, GT or LT options at the same time are not compatible")
+    if {b"GT", b"LT"} <= options:
+        raise RedisError("ERR GT and LT options at the same time are not compatible")
+    time_ms = expire_time_ms(request, request.args[2], deadline, unit_ms)
+    conditions = sorted(CONDITIONS[option] for option in options)
+    change = ChangeKeys("expire", [], deadline=deadline, deadline_ms=time_ms, conditions=conditions)
+    return await _change_deadline(request, change)
+
+
+async def persist(request: Request) -> Reply:
+    return await _change_deadline(request, ChangeKeys("expire", [], conditions=["volatile"]))
+
+
+async def ttl(deadline: str, unit_ms: int, request: Request) -> Reply:
+    keys = Keys(request.session)
+    await keys.refresh()
+    state = keys.peek(request.args[1])
+    if state is None or type_of(state) == "none":
+        return MISSING
+    time_ms = state.ttl_ms if deadline == "after" else state.deadline_ms
+    return PERSISTENT if time_ms is None else (time_ms + unit_ms // 2) // unit_ms
+
+
+async def _change_deadline(request: Request, change: ChangeKeys) -> int:
+    keys, key = Keys(request.session), request.args[1]
+    await keys.refresh()
+    state = keys.peek(key)
+    if state is None or type_of(state) == "none":
+        return 0
+    change = replace(change, names=[keys.name(key)], topic_id=state.topic.topic_id if state.topic else 0)
+    try:
+        return (await request.broker.keys.change(change).wait()).matched
+    except (NotFound, WrongKind):  # the key was deleted meanwhile
+        return 0
+
+
+HANDLERS: Handlers = {
+    "EXPIRE": Command(partial(expire, "after", 1_000), -3),
+    "PEXPIRE": Command(partial(expire, "after", 1), -3),
+    "EXPIREAT": Command(partial(expire, "at", 1_000), -3),
+    "PEXPIREAT": Command(partial(expire, "at", 1), -3),
+    "PERSIST": Command(persist, 2),
+    "TTL": Command(partial(ttl, "after", 1_000), 2),
+    "PTTL": Command(partial(ttl, "after", 1), 2),
+    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2),
+    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2),
+}

@@ -1,0 +1,100 @@
+"""Resolves a client's keys to strings and streams. A stream is a topic with one partition."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from gateways.redis.errors import WRONG_TYPE, RedisError
+from gateways.redis.key_names import name_of
+from gateways.redis.session import Session
+from node.broker import KeyState, TopicView
+from plait.wire.errors import NotFound
+
+T = TypeVar("T")
+CREATED_BY_REDIS = "redis"
+"""The topic attribute that allows FLUSHALL to delete a stream, and SET to replace it."""
+STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}
+
+
+class Keys:
+    """One connection's view of the keys in its selected database. Methods raise PermissionDenied."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def name(self, key: bytes) -> str:
+        return name_of(self._session.database, key)
+
+    def peek(self, key: bytes) -> KeyState | None:
+        """Look up a key on this node, which may be behind unless `refresh` came first."""
+        return self._session.broker.keys.peek(self.name(key))
+
+    async def refresh(self) -> None:
+        await self._session.broker.keys.refresh().wait()
+
+    def cached(self, key: bytes) -> TopicView | None:
+        """Return the key's stream if this node knows one."""
+        name = self.name(key)
+        state = self._session.broker.keys.peek(name)
+        if state is None or state.topic is None or type_of(state) != "stream":
+            return None
+        topic = state.topic
+        return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms)
+
+    async def find(self, key: bytes) -> TopicView | None:
+        """Return the key's stream, or None if the key is missing. Raises RedisError for another type."""
+        if (stream := self.cached(key)) is not None:
+            return stream
+        await self.refresh()
+        stream = self.cached(key)
+        if stream is None and (state := self.peek(key)) is not None:
+            raise wrong_type(state)
+        return stream
+
+    async def create(self, key: bytes) -> TopicView:
+        """Like `find`, but creates a missing stream."""
+        while (stream := await self.find(key)) is None:
+            await self._session.broker.keys.create_topic(self.name(key), STREAM_SETTINGS).wait()
+        return stream
+
+    async def run(
+        self, key: bytes, operation: Callable[[TopicView], Awaitable[T]], create: bool = False
+    ) -> T | None:
+        """Run an operation on the key's stream, and again if that is deleted meanwhile. None if there is none."""
+        while (stream := await (self.create(key) if create else self.find(key))) is not None:
+            try:
+                return await operation(stream)
+            except NotFound:
+                await self.refresh()
+                current = self.cached(key)
+                if current is not None and current.topic_id == stream.topic_id:
+                    raise
+        return None
+
+    async def created(self, keys: Sequence[bytes]) -> None:
+        """Wait until one of the keys is a stream."""
+        while not any(map(self.cached, keys)):
+            await self._session.broker.keys.wait_for_change()
+
+
+def type_of(state: KeyState | None) -> str:
+    """Return the reply to TYPE. Queues and topics with several partitions are not keys."""
+    if state is None:
+        return "none"
+    if state.topic is None:
+        return "string"
+    return "stream" if state.topic.kind == "topic" and len(state.topic.groups) == 1 else "none"
+
+
+def is_created_by_redis(state: KeyState) -> bool:
+    return state.topic is None or CREATED_BY_REDIS in (state.topic.settings.attributes or {})
+
+
+def wrong_type(state: KeyState) -> RedisError:
+    if state.topic is None or type_of(state) == "stream":
+        return RedisError(WRONG_TYPE)
+    found = "a queue" if state.topic.kind == "queue" else f"a topic with {len(state.topic.groups)} partitions"
+    return RedisError(
+        f"{WRONG_TYPE}: the name belongs to {found}, and only a topic with one partition is a stream"
+    )

@@ -1,0 +1,103 @@
+"""Strings, expiry, locks and the commands on keys of any type."""
+
+import time
+
+import pytest
+import redis
+from redis.exceptions import LockNotOwnedError, NoScriptError, ResponseError
+
+KEYS = [b"", b".", b"plait.subscriptions", b"\x00\xff\x1f", b"a%db3", b"100%", "é".encode(), b"a b\r\n"]
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 20
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def test_set_conditions_and_previous_value(client, key):
+    assert client.set(key, "a", xx=True) is None
+    assert client.set(key, "a", nx=True)
+    assert client.set(key, "b", nx=True, get=True) == b"a"
+    assert client.set(key, "", xx=True, get=True) == b"a"
+    assert client.mget(key, key + "-missing") == [b"", None]
+    assert (client.type(key), client.exists(key, key)) == (b"string", 2)
+    assert client.getdel(key) == b""
+    assert (client.get(key), client.type(key), client.delete(key)) == (None, b"none", 0)
+
+
+def test_deadline_options(client, key):
+    assert (client.ttl(key), client.expire(key, 100)) == (-2, False)
+    client.set(key, "a")
+    assert (client.ttl(key), client.expire(key, 100, gt=True), client.persist(key)) == (-1, False, False)
+    assert client.expire(key, 1000, lt=True)
+    assert not client.expire(key, 2000, nx=True)
+    client.set(key, "b", keepttl=True)
+    assert 900 < client.ttl(key) <= 1000
+    assert client.pexpireat(key, 2**62)
+    assert client.pexpiretime(key) == 2**62
+    assert client.persist(key)
+    assert client.expire(key, -1)
+    assert client.get(key) is None
+
+
+def test_expired_string_frees_its_key(client, key):
+    client.set(key, "a", px=20)
+    wait_until(lambda: client.set(key, "b", nx=True))
+    assert (client.get(key), client.ttl(key)) == (b"b", -1)
+
+
+def test_any_bytes_are_a_key_and_databases_are_separate(broker):
+    with broker.client(db=3) as three, broker.client(db=4) as four, broker.client() as zero:
+        for number, each in enumerate((zero, three, four)):
+            for key in KEYS:
+                each.set(key, b"%d%b" % (number, key))
+        assert sorted(three.keys()) == sorted(three.scan_iter(count=2)) == sorted(KEYS)
+        assert three.keys("a*3") == [b"a%db3"]
+        assert list(three.scan_iter(_type="stream")) == []
+        three.flushdb()
+        assert (three.dbsize(), four.dbsize()) == (0, len(KEYS))
+        assert zero.mget(KEYS) == [b"0" + key for key in KEYS]
+        assert zero.delete(*KEYS, *KEYS) == len(KEYS)
+
+
+def test_oversized_key_and_value_are_refused(client, key):
+    with pytest.raises(ResponseError, match="at most 255"):
+        client.set("k" * 1000, "a")
+    assert (client.get("k" * 1000), client.getdel("k" * 1000)) == (None, None)
+    with pytest.raises(ResponseError, match="at most 262,144 bytes"):
+        client.set(key, bytes(262_145))
+
+
+def test_lock(client, key):
+    lock, rival = client.lock(key, timeout=100), client.lock(key, timeout=100)
+    assert lock.acquire(blocking=False)
+    assert not rival.acquire(blocking=False)
+    lock.extend(100)
+    assert client.ttl(key) > 100
+    lock.reacquire()
+    assert client.ttl(key) <= 100
+    with pytest.raises(LockNotOwnedError):
+        rival.do_release(b"another token")
+    lock.release()
+    assert rival.acquire(blocking=False)
+
+
+def test_other_scripts_are_refused(client):
+    with pytest.raises(ResponseError, match="no Lua"):
+        client.eval("return 1", 0)
+    with pytest.raises(NoScriptError):
+        client.evalsha("0" * 40, 0)
+
+
+@pytest.mark.verify
+def test_strings_survive_the_loss_of_each_node(cluster):
+    for number, victim in enumerate(cluster.nodes):
+        writer, reader = (node.client() for node in cluster.nodes if node is not victim)
+        assert writer.set(f"before-{number}", "a")
+        victim.kill()
+        assert writer.set(f"after-{number}", "b", nx=True)
+        assert reader.mget(f"before-{number}", f"after-{number}") == [b"a", b"b"]
+        victim.start()
+    assert [redis.Redis.from_url(node.redis_url).dbsize() for node in cluster.nodes] == [6, 6, 6]
