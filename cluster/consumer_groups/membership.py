@@ -262,14 +262,16 @@ class GroupMembership:
     def check_epoch(self, group: str, member: str, epoch: int, partitions: Iterable[TopicPartition]) -> None:
         """Check a Kafka member's commit. Raises StaleGeneration with a `reason` detail.
 
-        The current generation may commit any partition, and an earlier one those that it has owned since.
+        The current generation may commit any partition, and an earlier one those that it has owned since. It may
+        also commit topics that the group does not read, such as a recreated one: a deletion starts a generation,
+        and a closing librdkafka sends no heartbeat to learn it, but retries for a whole session timeout.
         """
         found = self._groups.get(group)
         state = found.members.get(member) if found is not None else None
-        if state is None:
+        if found is None or state is None:
             raise unknown_member_error(group, member)
         is_owner = epoch < state.generation and all(
-            state.held.get(each, epoch + 1) <= epoch for each in partitions
+            state.held.get(each, epoch + 1) <= epoch or each[0] not in found.partitions for each in partitions
         )
         if epoch != state.generation and not is_owner:
             raise StaleGeneration(

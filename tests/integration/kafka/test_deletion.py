@@ -5,7 +5,7 @@ import sys
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, TopicPartition
 
 from plait.wire.errors import InUse, NotFound
 from tests.integration.amqp.broker import wait_until
@@ -41,6 +41,8 @@ def test_a_running_consumer_reads_all_of_a_recreated_topic(broker, name, protoco
             with broker.native() as other:
                 other.topic(name).publish_many(new)
             assert read_through(consumer, new[-1]) == new
+    with closing(Consumer({"bootstrap.servers": broker.bootstrap, "group.id": name})) as consumer:
+        assert consumer.committed([TopicPartition(name, 0)], 30)[0].offset == len(new), "closing commits"
 
 
 def test_the_cli_deletes_a_group_without_members(broker, name):
