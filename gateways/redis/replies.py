@@ -8,8 +8,8 @@ from gateways.redis.errors import RedisError
 from gateways.redis.limits import MESSAGE_CHARACTERS_MAX
 
 Reply = Any
-"""bytes, memoryview or str (a bulk string), int, None, list or tuple (an array), dict (a map; in RESP2 a flat array
-of keys and values), RedisError, or one of this module's types.
+"""bytes, memoryview or str (a bulk string), int, None, list or tuple (an array), dict (a map; in RESP2 a flat
+array of keys and values), RedisError, or one of this module's types.
 """
 
 

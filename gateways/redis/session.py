@@ -255,7 +255,7 @@ class Session:
                 state.close()
 
     def push(self, reply: Reply) -> None:
-        """Send a reply now, ahead of those of running commands. The caller must bound `write_buffer.size_bytes`."""
+        """Send a reply now, ahead of those of running commands. The caller must bound the write buffer."""
         if not self.closing:
             self.write_buffer.append((encode(reply, self.protocol),))
 
