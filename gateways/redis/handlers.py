@@ -1,6 +1,7 @@
 """All commands of the gateway."""
 
 from gateways.redis import (
+    clients,
     expiry,
     groups,
     handshake,
@@ -8,6 +9,7 @@ from gateways.redis import (
     pending,
     pubsub,
     scripts,
+    server_info,
     stream_config,
     stream_info,
     stream_reads,
@@ -19,6 +21,7 @@ from gateways.redis import (
 from gateways.redis.table import Handlers
 
 HANDLERS: Handlers = {
+    **clients.HANDLERS,
     **expiry.HANDLERS,
     **groups.HANDLERS,
     **handshake.HANDLERS,
@@ -26,6 +29,7 @@ HANDLERS: Handlers = {
     **pending.HANDLERS,
     **pubsub.HANDLERS,
     **scripts.HANDLERS,
+    **server_info.HANDLERS,
     **stream_config.HANDLERS,
     **stream_info.HANDLERS,
     **stream_reads.HANDLERS,

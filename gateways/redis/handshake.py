@@ -3,23 +3,63 @@
 from __future__ import annotations
 
 from gateways.redis.arguments import integer
-from gateways.redis.errors import RedisError, wrong_arity
+from gateways.redis.clients import Names, checked_name
+from gateways.redis.errors import SYNTAX, RedisError, text, wrong_arity
 from gateways.redis.limits import DATABASES
 from gateways.redis.replies import OK, Reply, Status
-from gateways.redis.session import Request
+from gateways.redis.session import Request, Session
 from gateways.redis.table import Command, Handlers
+from plait.wire.errors import AuthenticationFailed
 
 REDIS_VERSION = "8.8.0"
 """The version whose commands the gateway implements. Clients enable features by it."""
 
 
-def hello(request: Request) -> Reply:
-    session = request.session
-    if len(request.args) > 1:
-        protocol = integer(request.args[1], "ERR Protocol version is not an integer or out of range")
+async def auth(request: Request) -> Reply:
+    if len(request.args) > 3:
+        raise RedisError(SYNTAX)
+    await _log_in(request.session, request.args[1] if len(request.args) == 3 else b"default", request.args[-1])
+    return OK
+
+
+async def _log_in(session: Session, user: bytes, password: bytes) -> None:
+    """A failure leaves the connection's current login in place."""
+    if session.subscribed and session.login.required and text(user) != session.login.principal.user:
+        raise RedisError("ERR a subscribed connection cannot change its user; unsubscribe first")
+    login = session.new_login()
+    try:
+        await login.check_password(user.decode(errors="replace"), password.decode(errors="replace"))
+    except AuthenticationFailed:
+        raise RedisError("WRONGPASS invalid username-password pair or user is disabled.") from None
+    session.log_in(login)
+
+
+async def hello(request: Request) -> Reply:
+    session, args = request.session, request.args
+    protocol, credentials, name = session.protocol, None, None
+    if len(args) > 1:
+        protocol = integer(args[1], "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise RedisError("NOPROTO unsupported protocol version")
-        session.protocol = protocol
+    at = 2
+    while at < len(args):
+        if args[at].upper() == b"AUTH" and at + 2 < len(args):
+            credentials, at = args[at + 1 : at + 3], at + 3
+        elif args[at].upper() == b"SETNAME" and at + 1 < len(args):
+            name, at = checked_name(args[at + 1]), at + 2
+        else:
+            raise RedisError(f"ERR Syntax error in HELLO option '{text(args[at])}'")
+    if credentials:
+        await _log_in(session, *credentials)
+    if not session.logged_in:
+        raise RedisError(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
+            "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at "
+            "the same time"
+        )
+    if name is not None:
+        session.state(Names).client = name
+    session.protocol = protocol
     return {
         "server": "redis",
         "version": REDIS_VERSION,
@@ -48,6 +88,15 @@ def ping(request: Request) -> Reply:
     return message[0] if message else Status("PONG")
 
 
+def reset(request: Request) -> Reply:
+    session = request.session
+    session.clear_states()
+    session.protocol, session.database, session.replies_to_drop = 2, 0, 0
+    session.transaction, session.subscribed = None, False
+    session.log_out()
+    return Status("RESET")
+
+
 def quit_(request: Request) -> Reply:
     request.session.close_after_replies()
     return OK
@@ -55,6 +104,8 @@ def quit_(request: Request) -> Reply:
 
 HANDLERS: Handlers = {
     "HELLO": Command(hello, -1),
+    "AUTH": Command(auth, -2),
+    "RESET": Command(reset, 1),
     "SELECT": Command(select, 2),
     "PING": Command(ping, -1),
     "ECHO": Command(lambda request: request.args[1], 2),

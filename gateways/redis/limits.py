@@ -3,17 +3,21 @@
 from typing import Final
 
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Maximum size of a command, and of the commands that one MULTI queues."""
+"""Maximum size in memory of a command, and of the commands that one MULTI queues."""
+EXEC_REPLY_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Size of the reply to EXEC above which the remaining commands' long replies become errors."""
 ARGUMENTS_MAX: Final = 1024 * 1024
-"""Maximum arguments of a command, and of the commands that one MULTI queues."""
+"""Maximum arguments of a command."""
 LINE_BYTES_MAX: Final = 64 * 1024
 """Maximum size of an inline command, as in Redis."""
 LOGIN_BYTES_MAX: Final = 16 * 1024
-"""Maximum size of a command before the client has logged in."""
+"""Maximum size of an incomplete command before the client has logged in."""
 HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes of unanswered commands per connection above which reading pauses."""
 COMMANDS_MAX: Final = 4_096
 """Unanswered commands per connection above which reading pauses."""
 MESSAGE_CHARACTERS_MAX: Final = 2_000
 """Maximum length of an error reply."""
+NAME_BYTES_MAX: Final = 1_024
+"""Maximum size of a name that a client gives itself or its library."""
 DATABASES: Final = 16

@@ -9,7 +9,10 @@ from gateways.redis.limits import ARGUMENTS_MAX, COMMAND_BYTES_MAX, LINE_BYTES_M
 
 ARGUMENT_OVERHEAD_BYTES = 48
 """Memory that an argument uses besides its content."""
+SPLIT_BYTES_MAX = 512 * 1024
+"""Largest input that the fast path splits into lines."""
 
+_COUNTS = {b"*%d" % count: count for count in range(1, 257)}
 _LENGTH = re.compile(rb"(0|-?[1-9][0-9]{0,17})\r")
 _WORD = re.compile(
     rb"""\s*+([^ \t\r\n"']*+)(?:(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')(?!\S)|(?!["']))\s*+""", re.DOTALL
@@ -27,7 +30,6 @@ class ProtocolError(Exception):
 
 class Parser:
     def __init__(self) -> None:
-        self.command_bytes_max = COMMAND_BYTES_MAX
         self._pending = bytearray()
         self._needed_bytes = 0
         """The size that `_pending` must reach before parsing can progress, or 0 if it needs the end of a line."""
@@ -50,6 +52,10 @@ class Parser:
                 return
             data = bytes(self._pending)
         self._needed_bytes = position = 0
+        while self._missing and position < len(data) and (after := self._step(data, position, commands)):
+            position = after
+        if not self._missing and len(data) <= SPLIT_BYTES_MAX:
+            position += _split_plain(data[position:], commands)
         while position < len(data) and (after := self._step(data, position, commands)):
             position = after
         self._pending = bytearray(data[position:])
@@ -87,8 +93,8 @@ class Parser:
         length = _LENGTH.fullmatch(data, start + 1, end)
         if length is None or (size := int(length[1])) < 0:
             raise ProtocolError("invalid bulk length")
-        if self._args_bytes + size > self.command_bytes_max:
-            raise ProtocolError(f"invalid bulk length: a command may have {self.command_bytes_max} bytes")
+        if self._args_bytes + size > COMMAND_BYTES_MAX:
+            raise ProtocolError(f"invalid bulk length: a command may have {COMMAND_BYTES_MAX} bytes")
         after = end + size + 3
         if after > len(data):
             self._needed_bytes = after - start
@@ -102,6 +108,19 @@ class Parser:
             commands.append((self._args, self._args_bytes))
             self._args, self._args_bytes = [], 0
         return after
+
+
+def _split_plain(data: bytes, commands: deque[Parsed]) -> int:
+    """The fast path: take the leading commands that have no CRLF in an argument. Return the bytes taken."""
+    lines = data.split(b"\r\n")
+    first, last = 0, len(lines) - 1
+    while (count := _COUNTS.get(lines[first])) and (after := first + 1 + 2 * count) <= last:
+        args = lines[first + 2 : after : 2]
+        if lines[first + 1 : after : 2] != [b"$%d" % len(each) for each in args]:
+            break
+        commands.append((args, sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * (count + 1)))
+        first = after
+    return len(data) - len(lines[last]) if first == last else sum(map(len, lines[:first])) + 2 * first
 
 
 def _split_inline(line: bytes) -> list[bytes]:

@@ -21,8 +21,9 @@ from gateways.redis.parser import Parsed, Parser, ProtocolError
 from gateways.redis.replies import Reply, Status, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
+from node.broker.auth import Login
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.errors import PlaitError, TimedOut, Unavailable
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
 
@@ -105,12 +106,15 @@ class Session:
         """Identifies the connection to the broker."""
         self.driver = driver
         self.peer_host = driver.peer_host()
-        self.login = self.node.auth.new_login(self.peer_host, self.on_login_revoked)
+        self.login = self.new_login()
+        self.created_ns = self.env.clock.monotonic_ns()
         self.protocol = 2
         self.database = 0
         self.subscribed = False
         """Whether the client has pub/sub subscriptions, which limits its commands in RESP2."""
         self.transaction: Transaction | None = None
+        self.replies_to_drop: float = 0
+        """Set by CLIENT REPLY."""
         self.logged_in = self.established = self.closing = self.reading_paused = False
         self.throttle_ms = self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
@@ -128,11 +132,7 @@ class Session:
         self._states: dict[object, Any] = {}
         self._dispatching = self._finishing = False
         context.sessions[number] = self
-        if self.login.required:
-            self._parser.command_bytes_max = limits.LOGIN_BYTES_MAX
-        else:
-            self.login.skip()
-            self.open()
+        self.log_out()
 
     # called by the driver
 
@@ -155,6 +155,8 @@ class Session:
         self.bytes_received += len(data)
         parsed: deque[Parsed] = deque()
         try:
+            if not self.logged_in and self._parser.pending_bytes > limits.LOGIN_BYTES_MAX:
+                raise ProtocolError("unauthenticated bulk length")
             self._parser.feed(bytes(data), parsed)
         except ProtocolError as error:
             self._protocol_error = RedisError(f"ERR Protocol error: {error}")
@@ -173,7 +175,10 @@ class Session:
             while True:
                 while running and (output := running[0].output) is not None:
                     self._held_bytes -= running.popleft().size_bytes
-                    self.write_buffer.append((output,))
+                    if self.replies_to_drop:
+                        self.replies_to_drop -= 1
+                    else:
+                        self.write_buffer.append((output,))
                 if not waiting or self._finishing or self.write_buffer.full or not self._start_next():
                     break
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
@@ -204,7 +209,9 @@ class Session:
             self.proceed()
 
     def end(self, error: PlaitError) -> None:
-        """Close without a reply, which the client would take for that of its next command."""
+        """Send the error only if the client cannot take it for the reply to another command."""
+        if not (self._running or self._waiting or isinstance(error, TimedOut)):
+            self.push(RedisError(f"ERR {error.message}"))
         self.disconnect(error.message)
 
     def close(self) -> None:
@@ -230,6 +237,15 @@ class Session:
     @property
     def blocked(self) -> bool:
         return bool(self._running) and self._running[0].cancel is not None
+
+    def unblock(self, reply: Reply) -> bool:
+        """Cancel the blocking command and give it `reply`. Return False if there is none."""
+        if not self._running or (cancel := self._running[0].cancel) is None:
+            return False
+        request = self._running[0]
+        cancel()
+        self._reply(request, reply)
+        return True
 
     def state(self, kind: Callable[[Session], S]) -> S:
         """Return a feature's state on this connection, which is `kind(session)` on first use.
@@ -267,16 +283,28 @@ class Session:
         """Start no more commands, and disconnect when the running ones have replies."""
         self._finishing = True
 
-    def open(self) -> None:
-        """Start or replace the broker session, for the principal of `login`."""
+    def new_login(self) -> Login:
+        return self.node.auth.new_login(self.peer_host, self._on_login_revoked)
+
+    def log_in(self, login: Login) -> None:
+        """Continue with a completed login. A change of user replaces the broker session."""
         if self.closing:  # the client left during its login
-            self.login.close()
+            login.close()
             return
-        broker = self.node.session(self.login.principal, "")
-        if self.established:
-            self.broker.close()
-        self.broker, self.established, self.logged_in = broker, True, True
-        self._parser.command_bytes_max = limits.COMMAND_BYTES_MAX
+        if not self.established or login.principal != self.login.principal:
+            if self.established:
+                self.broker.close()
+            self.broker = self.node.session(login.principal, "")
+        self.login.close()
+        self.login, self.established, self.logged_in = login, True, True
+
+    def log_out(self) -> None:
+        """Require a login, or continue as an anonymous client if authentication is off."""
+        self.logged_in = False
+        if not self.login.required:
+            login = self.new_login()
+            login.skip()
+            self.log_in(login)
 
     def disconnect(self, reason: str = "") -> None:
         """Flush the output and close the socket. A reason is logged."""
@@ -297,7 +325,7 @@ class Session:
         self.context.counters.errors[error.message.partition(" ")[0]] += 1
         return error
 
-    def on_login_revoked(self, reason: str) -> None:
+    def _on_login_revoked(self, reason: str) -> None:
         self.finish(Unavailable(reason))
 
     def _start_next(self) -> bool:
@@ -341,6 +369,10 @@ class Session:
             return
         if self.transaction is not None:
             self.transaction.failed = True
+        if request.args[0].upper() == b"EXEC" and self.logged_in:
+            self.transaction = None
+            reason = error.message.removeprefix("ERR ")
+            error = RedisError(f"EXECABORT Transaction discarded because of: {reason}")
         self._waiting.popleft()
         self._running.append(request)
         self._reply(request, self.error_reply(error))
@@ -391,7 +423,7 @@ class Session:
             return
         was_paused = self.reading_paused
         self.reading_paused = (
-            (self.write_buffer.full and self.established)
+            self.write_buffer.full
             or self._finishing
             or self._held_bytes > limits.HELD_BYTES_MAX
             or len(self._waiting) + len(self._running) > (limits.COMMANDS_MAX if self.established else 0)

@@ -8,11 +8,18 @@ from __future__ import annotations
 
 from types import CoroutineType
 
+import trio
+
 from gateways.redis.errors import RedisError
-from gateways.redis.replies import OK, Reply
+from gateways.redis.limits import EXEC_REPLY_BYTES_MAX
+from gateways.redis.replies import OK, Encoded, Reply, encode
 from gateways.redis.session import Request, Session, Transaction
 from gateways.redis.table import Command, Handlers
 from replication.runtime.actor import Promise
+
+COMMANDS_PER_STEP = 512
+"""Commands that EXEC starts before it lets other tasks run."""
+TOO_LARGE = Encoded(b"-ERR the command ran, but the reply to EXEC is too large to include its reply\r\n")
 
 
 def multi(request: Request) -> Reply:
@@ -27,32 +34,58 @@ def discard(request: Request) -> Reply:
     return OK
 
 
-async def exec_(request: Request, transaction: Transaction) -> Reply:
-    session = request.session
-    replies: list[Reply] = []
-    overlapping: list[Reply] = []
-    previous = None
-    for queued in transaction.requests:
-        command = queued.command
-        assert command is not None
-        if command is not previous or not command.pipelined:
-            replies += [await _outcome(session, each) for each in overlapping]
-            overlapping.clear()
-        previous = command
-        session.context.counters.commands[command.name] += 1
-        try:
-            result = command.handler(queued)
-        except Exception as error:  # `error_reply` logs a bug
-            result = session.error_reply(error)
-        overlapping.append(await _outcome(session, result) if isinstance(result, CoroutineType) else result)
-    return replies + [await _outcome(session, each) for each in overlapping]
+def watch(request: Request) -> Reply:
+    raise RedisError("ERR WATCH is not supported, because Plait does not isolate transactions; use a lock")
 
 
-def begin_exec(request: Request) -> Reply:
+def exec_(request: Request) -> Reply:
     transaction = _take(request.session, "EXEC")
     if transaction.failed:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-    return exec_(request, transaction)
+    return _run(request.session, transaction.requests)
+
+
+async def _run(session: Session, requests: list[Request]) -> Reply:
+    replies = _Replies(session)
+    previous = None
+    for number, request in enumerate(requests, start=1):
+        command = request.command
+        assert command is not None, "only known commands are queued"
+        if command is not previous or not command.pipelined:
+            await replies.collect()
+        previous = command
+        session.context.counters.commands[command.name] += 1
+        try:
+            result = command.handler(request)
+        except Exception as error:  # `error_reply` logs a bug
+            result = session.error_reply(error)
+        replies.running.append(result)
+        if isinstance(result, CoroutineType):
+            await replies.collect()
+        if number % COMMANDS_PER_STEP == 0:
+            await replies.collect()
+            await trio.lowlevel.checkpoint()
+    await replies.collect()
+    return replies.encoded
+
+
+class _Replies:
+    """The replies of a transaction, encoded as they arrive so that their size is bounded."""
+
+    def __init__(self, session: Session) -> None:
+        self.running: list[Reply] = []
+        self.encoded: list[Encoded] = []
+        self._session = session
+        self._size_bytes = 0
+
+    async def collect(self) -> None:
+        """Wait for the running commands."""
+        for result in self.running:
+            data = encode(await _outcome(self._session, result), self._session.protocol)
+            self._size_bytes += len(data)
+            too_large = self._size_bytes > EXEC_REPLY_BYTES_MAX and len(data) > len(TOO_LARGE.resp2)
+            self.encoded.append(TOO_LARGE if too_large else Encoded(data))
+        self.running.clear()
 
 
 def _take(session: Session, name: str) -> Transaction:
@@ -71,4 +104,9 @@ async def _outcome(session: Session, result: Reply) -> Reply:
         return session.error_reply(error)
 
 
-HANDLERS: Handlers = {"MULTI": Command(multi, 1), "EXEC": Command(begin_exec, 1), "DISCARD": Command(discard, 1)}
+HANDLERS: Handlers = {
+    "MULTI": Command(multi, 1),
+    "EXEC": Command(exec_, 1),
+    "WATCH": Command(watch, -2),
+    "DISCARD": Command(discard, 1),
+}

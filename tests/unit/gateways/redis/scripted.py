@@ -1,0 +1,35 @@
+"""A Redis session without a broker, whose test answers the commands WRITE, READ and BLOCK."""
+
+from unittest.mock import Mock
+
+from gateways.common.limits import ListenerLimits
+from gateways.redis.session import Context, Session
+from gateways.redis.table import Command, CommandTable
+from replication.runtime.actor import Promise
+
+
+def pack(*args):
+    return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in args)
+
+
+class Scripted:
+    def __init__(self, handlers=(), login_required=False):
+        self.started = []
+        """The promises of the commands that have started."""
+        self.driver, node, env = Mock(), Mock(), Mock()
+        env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
+        node.auth.new_login.return_value.required = login_required
+        table = {
+            "WRITE": Command(self._handle, -1, pipelined=True),
+            "READ": Command(self._handle, -1),
+            "BLOCK": Command(self._handle, -1, blocking=True),
+            **dict(handlers),
+        }
+        self.session = Session(Context(env, node, ListenerLimits(), CommandTable(table), 0), 1, self.driver)
+
+    def _handle(self, request):
+        self.started.append(promise := Promise())
+        return promise
+
+    def output(self):
+        return b"".join(iter(self.session.write_buffer.take, b""))
