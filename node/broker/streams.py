@@ -1,0 +1,95 @@
+"""Topics with one partition as Redis streams: entries that are addressed by rising IDs."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TypeVar
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.topic_settings import record_limit_bytes
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.metadata.service import Metadata
+from node.partition.stream_reader import StreamInfo as StreamInfo
+from node.records.stream_ids import EXHAUSTED as EXHAUSTED
+from node.records.stream_ids import ID_MAX as ID_MAX
+from node.records.stream_ids import NOT_ABOVE_TOP as NOT_ABOVE_TOP
+from node.records.stream_ids import SEQUENCE_BITS as SEQUENCE_BITS
+from node.records.stream_ids import SEQUENCE_MAX as SEQUENCE_MAX
+from node.records.stream_ids import Append as Append
+from node.records.stream_ids import StreamEntry as StreamEntry
+from node.records.stream_ids import Trim as Trim
+from node.routing.publish_forwarder import PublishForwarder
+from node.routing.rpc_client import RpcClient
+from node.routing.stream_appender import StreamAppenders
+from node.rpc.base import Rpc
+from node.rpc.streams import Page as Page
+from node.rpc.streams import TrimStreamRpc
+from plait.wire.batch import BatchLimits
+from plait.wire.checks import NO_KEY, too_large
+from plait.wire.errors import BatchInvalid, PlaitError, WrongKind
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Tasks
+
+T = TypeVar("T")
+
+
+class Streams:
+    """Sends stream requests to the partition's leader (`Broker.streams`)."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        resolver: NameResolver,
+        rpc: RpcClient,
+        tasks: Tasks,
+        forwarder: PublishForwarder,
+        limits: BatchLimits,
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._rpc = rpc
+        self._tasks = tasks
+        self._limits = limits
+        self._appenders = StreamAppenders(forwarder.host, rpc, forwarder.incarnation, limits.max_batch_bytes)
+
+    def call(self, name: str, request: Rpc[T]) -> Promise[T]:
+        def send() -> Promise[T]:
+            try:
+                return self._rpc.call(self._find(name).groups[0], request)
+            except PlaitError as error:
+                return rejected(error)
+
+        return self._resolver.retry_if_stale(send)
+
+    def append(self, name: str, append: Append) -> Promise[int]:
+        """Add an entry, and resolve to its ID, NOT_ABOVE_TOP or EXHAUSTED. Raises PlaitError.
+
+        The local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
+        """
+        topic = self._find(name)
+        size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)
+        if size_bytes > (limit_bytes := record_limit_bytes(topic.settings, self._limits.max_record_bytes)):
+            raise too_large("entry", size_bytes, limit_bytes)
+        if append.key is None and "compact" in getattr(topic.settings, "cleanup", ""):
+            raise BatchInvalid(f"the entry for {topic.name} {NO_KEY}; nothing was stored")
+        group, trim = topic.groups[0], append.trim
+        if trim is None or (trim.min_id is None and not trim.ref):
+            return self._appenders.add(group, append, size_bytes)
+        added = self._appenders.add(group, append._replace(trim=None), size_bytes)
+        return spawn_request(self._tasks, "append", self._trim_after(added, group, trim))
+
+    async def _trim_after(self, added: Promise[int], group: int, trim: Trim) -> int:
+        entry_id = await added.wait()
+        if entry_id > 0:
+            with suppress(PlaitError):  # an error would make the client add the stored entry again
+                await self._rpc.call(group, TrimStreamRpc(trim)).wait()
+        return entry_id
+
+    def _find(self, name: str) -> Topic:
+        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        topic = self._resolver.find(name, "topic")
+        if len(topic.groups) != 1:
+            raise WrongKind(f"{topic.name} has {len(topic.groups)} partitions, and a stream needs exactly one")
+        return topic

@@ -1,0 +1,179 @@
+"""Finds and reads a stream's entries in the log.
+
+IDs rise with offsets and every batch holds its own, so the log is the index: a lookup is a binary search over
+batches. A bounded table of positions seen earlier narrows it, and answers a reader that continues where it stopped.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from functools import partial
+from operator import attrgetter, itemgetter
+
+from node.records.cache import DecodedBatch
+from node.records.decompress import decode_in_thread, decode_inline
+from node.records.stream_ids import BatchIds, StreamEntry
+from node.state.machine import PartitionState
+from node.state.stream import StreamState
+from plait.wire.errors import StorageDamaged
+from plait.wire.records import iterate_run
+from replication.machine.interface import Entry
+from replication.runtime.environment import Tasks
+from replication.storage.log import GroupLog
+
+POSITIONS_MAX = 2_048
+"""Maximum positions remembered per partition. Each takes about 150 bytes."""
+READ_BYTES = 64 << 10
+"""The size of one sequential disk read."""
+PAGE_ENTRIES = 2_000
+PAGE_BYTES = 4 << 20
+"""A read ends with the batch in which it reaches this size."""
+
+
+class Positions:
+    """Known (ID, offset) pairs, in offset order. Not replicated: committed offsets never change their IDs."""
+
+    def __init__(self) -> None:
+        self._pairs: list[tuple[int, int]] = []
+
+    def add(self, entry_id: int, offset: int) -> None:
+        pairs = self._pairs
+        at = bisect_left(pairs, offset, key=itemgetter(1))
+        if at == len(pairs) or pairs[at][1] != offset:
+            if len(pairs) >= POSITIONS_MAX:
+                del pairs[::2]
+                at //= 2
+            pairs.insert(at, (entry_id, offset))
+
+    def narrow(self, target: int, low: int, high: int, stream: StreamState) -> tuple[int, int]:
+        """Narrow the offsets between which a search for `target` ends.
+
+        Only live entries count, because XSETID lets later entries reuse the IDs of removed ones.
+        """
+        pairs = self._pairs
+        del pairs[: bisect_left(pairs, low, key=itemgetter(1))]
+        while True:
+            at = bisect_left(pairs, target, key=itemgetter(0))
+            around = range(max(0, at - 1), min(at + 1, len(pairs)))
+            removed = next((each for each in around if not stream.is_live(pairs[each][1])), None)
+            if removed is None:
+                break
+            del pairs[removed]
+        for entry_id, offset in (pairs[each] for each in around):
+            if entry_id in (target - 1, target):
+                offset += entry_id < target
+                return offset, offset
+            low, high = (offset + 1, high) if entry_id < target else (low, offset)
+        return low, high
+
+
+class StreamScan:
+    """One request's access to the log. It keeps its last disk read. Methods raise the log's read errors."""
+
+    def __init__(self, state: PartitionState, log: GroupLog, tasks: Tasks, positions: Positions) -> None:
+        self._state = state
+        self._stream = state.stream
+        self._log = log
+        self._tasks = tasks
+        self._positions = positions
+        self._read: Sequence[Entry] = ()
+        self._decoded: DecodedBatch | None = None
+
+    async def seek(self, target: int) -> int:
+        """Return an offset that separates the entries with IDs below `target` from the others."""
+        state, stream = self._state, self._stream
+        low, high = state.start_offset, state.last_stable_offset
+        if target > stream.last_id:
+            return high
+        if target <= 1:
+            return low
+        low, high = self._positions.narrow(target, low, high, stream)
+        while low < high:
+            middle = (low + high) // 2
+            live = stream.live(middle, high)
+            if not live:
+                high = middle
+                continue
+            probe, is_near = live[0][0], state.time_index.bytes_between(low, high) < READ_BYTES
+            entry = await (self._batch(probe, low, READ_BYTES) if is_near else self._batch(probe, probe, 1))
+            if entry is None:
+                continue
+            ids = BatchIds(entry)
+            self._positions.add(ids.between(probe, probe)[0], probe)
+            found = ids.seek(target)
+            if found <= probe:
+                high = max(low, found)
+                low = high if found > entry.base_offset else low
+            else:
+                low = min(high, found)
+                high = low if found < entry.base_offset + entry.record_count and stream.is_live(found) else high
+        return low
+
+    async def id_at(self, offset: int) -> int | None:
+        """Return the ID of the entry at an offset, or None if there is none."""
+        entry = await self._batch(offset, offset, 1) if self._stream.is_live(offset) else None
+        return None if entry is None else BatchIds(entry).between(offset, offset)[0]
+
+    async def read(self, first: int, end: int, count: int, reverse: bool = False) -> list[StreamEntry]:
+        """Read at most a page of the entries from offset `first` to the exclusive `end`."""
+        found: list[StreamEntry] = []
+        count, size_bytes = min(count, PAGE_ENTRIES), 0
+        while len(found) < count and size_bytes < PAGE_BYTES and (live := self._stream.live(first, end)):
+            wanted, mean_bytes = count - len(found), max(1, self._state.mean_record_bytes())
+            span = min(wanted, READ_BYTES // mean_bytes + 1)
+            if reverse:
+                low, high = live[-1]
+                low = max(low, high - wanted + 1)
+                entry = await self._batch(high, max(low, high - span + 1), 2 * span * mean_bytes)
+            else:
+                low, high = live[0]
+                high = min(high, low + wanted - 1)
+                entry = await self._batch(low, low, 2 * span * mean_bytes)
+            if entry is None:
+                continue
+            low, high = max(low, entry.base_offset), min(high, entry.base_offset + entry.record_count - 1)
+            entries = await self._entries(entry, low, high)
+            size_bytes += sum(len(each.value or b"") + len(each.key or b"") + len(each.headers) for each in entries)
+            found += reversed(entries) if reverse else entries
+            first, end = (first, low) if reverse else (high + 1, end)
+        if found:
+            self._positions.add(found[-1].id, found[-1].offset)
+        return found
+
+    async def _entries(self, entry: Entry, first: int, last: int) -> list[StreamEntry]:
+        batch = self._decoded
+        if batch is None or batch.first != entry.base_offset or batch.run(first, first) is None:
+            work = partial(DecodedBatch, entry)
+            batch = decode_inline(work, entry.record_count) or await decode_in_thread(self._tasks, work)
+            self._decoded = batch
+        run = batch.run(first, last)
+        if run is None:  # removed while it was being read
+            return []
+        return [
+            StreamEntry(entry_id, record.offset, record.key, record.value, record.packed_headers)
+            for entry_id, record in zip(BatchIds(entry).between(first, last), iterate_run(run), strict=False)
+        ]
+
+    async def _batch(self, offset: int, read_from: int, read_bytes: int) -> Entry | None:
+        """Return the batch of a live offset, or None if the offset was removed during the read."""
+        entry = _containing(self._read, offset) or _containing(self._log.cached_from_offset(offset, 1), offset)
+        if entry is not None:
+            return entry
+        for start in dict.fromkeys((read_from, offset)):
+            end = self._state.next_offset  # later entries may be overwritten
+            entries = await self._log.read_from_offset(start, read_bytes)
+            self._read = [each for each in entries if each.base_offset < end]
+            if not self._stream.is_live(offset):
+                return None
+            if (entry := _containing(self._read, offset)) is not None:
+                return entry
+        raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
+
+
+def _containing(entries: Sequence[Entry] | None, offset: int) -> Entry | None:
+    if entries and (at := bisect_right(entries, offset, key=attrgetter("base_offset"))):
+        entry = entries[at - 1]
+        if offset < entry.base_offset + entry.record_count and entry.payload:
+            return entry
+    return None

@@ -1,0 +1,137 @@
+"""Redis stream IDs of a topic's records, and their encoding in batch entries.
+
+An ID is one integer: milliseconds in the high 64 bits and a sequence number in the low 64. Once a Redis client has
+written to a topic, the leader stores a `Stamp` with every batch. A batch without one has implicit IDs, its log time
+and each record's offset, so other topics pay nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import cbor2
+
+from node.records.entries import read_envelope, read_stamp
+from replication.machine.interface import Entry
+
+SEQUENCE_BITS = 64
+SEQUENCE_MAX = (1 << SEQUENCE_BITS) - 1
+ID_MAX = (1 << 2 * SEQUENCE_BITS) - 1
+
+NOT_ABOVE_TOP = -1
+"""An append's outcome in place of an ID: the requested ID is not above the stream's last one."""
+EXHAUSTED = -2
+"""An append's outcome in place of an ID: the stream's last ID is ID_MAX."""
+
+
+class StreamEntry(NamedTuple):
+    id: int
+    offset: int
+    key: bytes | None
+    value: bytes | None
+    headers: bytes
+    """Encoded as in a record."""
+
+
+class Trim(NamedTuple):
+    """Removal of the oldest entries, down to `max_length` entries or up to `min_id`."""
+
+    max_length: int | None
+    min_id: int | None = None
+    approximate: bool = False
+    """Whether to remove only whole blocks of entries."""
+    limit: int = 0
+    """The most entries to remove, or 0 for no limit."""
+    ref: int = 0
+    """The treatment of groups' pending entries: 0 for KEEPREF, 1 for DELREF, 2 for ACKED."""
+
+
+class Append(NamedTuple):
+    """A request to add one entry."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: bytes
+    id: int | None = None
+    """None lets the leader choose."""
+    any_sequence: bool = False
+    """Whether the leader chooses the sequence number within the millisecond of `id`."""
+    trim: Trim | None = None
+    producer: bytes = b""
+    token: bytes = b""
+    """With `producer`, identifies an idempotent append: a repeat gets the first ID and stores nothing."""
+
+
+class Stamp(NamedTuple):
+    """What a batch entry stores about its records as stream entries."""
+
+    runs: Sequence[Sequence[int]]
+    """(first ID, count) of each run of records with consecutive IDs."""
+    request: Sequence[int] = ()
+    """(incarnation, number) of the node's request that carried the appends, to recognize a retry."""
+    skipped: Sequence[Sequence[int]] = ()
+    """(position in the request, outcome) of each append that stored no record."""
+    trims: Sequence[tuple[int, Trim]] = ()
+    """Trims by length, each with the number of the batch's records that precede it."""
+    tokens: Sequence[tuple[bytes, bytes, int]] = ()
+    """(producer, token, ID) of each idempotent append."""
+
+    @property
+    def last_id(self) -> int:
+        first, count = self.runs[-1]
+        return first + count - 1
+
+    def outcomes(self) -> list[int]:
+        """Return the ID or refusal of each append in the request."""
+        outcomes = [each for first, count in self.runs for each in range(first, first + count)]
+        for position, outcome in self.skipped:
+            outcomes.insert(position, outcome)
+        return outcomes
+
+    def encode(self) -> bytes:
+        return cbor2.dumps(self)
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> Stamp:
+        runs, request, skipped, trims, tokens = cbor2.loads(encoded)
+        return cls(runs, request, skipped, [(count, Trim(*trim)) for count, trim in trims], tokens)
+
+
+def implicit_id(log_time_ms: int, offset: int) -> int:
+    return log_time_ms << SEQUENCE_BITS | offset
+
+
+class BatchIds:
+    """The IDs of one batch entry's offsets, including those of removed records."""
+
+    __slots__ = ("_base_offset", "_runs")
+
+    def __init__(self, entry: Entry) -> None:
+        self._base_offset = entry.base_offset
+        self._runs: Sequence[Sequence[int]]
+        if stamp := read_stamp(entry.payload):
+            self._runs = cbor2.loads(stamp)[0]
+        else:
+            first_id = implicit_id(read_envelope(entry.payload).log_time_ms, entry.base_offset)
+            self._runs = [(first_id, entry.record_count)]
+
+    def between(self, first: int, last: int) -> list[int]:
+        """Return the IDs of the offsets first..last."""
+        ids: list[int] = []
+        offset = self._base_offset
+        for first_id, count in self._runs:
+            ids += range(first_id + max(0, first - offset), first_id + min(count, last + 1 - offset))
+            offset += count
+            if offset > last:
+                break
+        return ids
+
+    def seek(self, target: int) -> int:
+        """Return the first offset whose ID is at least `target`, or the offset after the batch."""
+        offset = self._base_offset
+        for first_id, count in self._runs:
+            if target < first_id + count:
+                return offset + max(0, target - first_id)
+            offset += count
+        return offset

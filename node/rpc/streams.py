@@ -1,0 +1,280 @@
+"""RPCs on a topic partition as a Redis stream. Since feature level 6. They use CBOR, which can hold 128-bit IDs."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Generic, NamedTuple, Self, TypeVar
+
+import cbor2
+import trio
+
+from node.partition.actor import Partition
+from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published
+from node.partition.stream_ids import AppendRequest
+from node.partition.stream_reader import StreamInfo
+from node.records.entries import Command
+from node.records.stream_ids import ID_MAX, Append, StreamEntry, Trim
+from node.rpc.base import BaseRpc, LocalReplicas, no_replica_error, post
+from node.state.compaction import GAPS_MAX
+from plait.wire.batch import read_header
+from plait.wire.errors import LimitReached, OutcomeUnknown, PlaitError
+from replication.peers.channels import Response
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Buffer
+
+T = TypeVar("T")
+DELETES_PER_COMMAND = 200
+"""Maximum entries that one command deletes. Bounds the apply time."""
+
+
+class Page(NamedTuple):
+    entries: list[StreamEntry]
+    more: bool
+    """Whether the read may have stopped at the page size, and not at its count or the end of its range."""
+
+
+class StreamRpc(BaseRpc, Generic[T]):
+    """Base class for RPCs that run as a task on the leader, after ReadIndex."""
+
+    async def run(self, partition: Partition) -> T:
+        raise NotImplementedError
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
+        partition = replicas.partition_of(group)
+        if partition is None:
+            promise.reject(no_replica_error(group))
+        else:
+            partition.stream.tasks.spawn(f"{partition.name}/stream", self._serve, partition, promise)
+
+    async def _serve(self, partition: Partition, promise: Promise[T]) -> None:
+        with trio.CancelScope() as scope:
+            promise.when_abandoned(scope.cancel)
+            try:
+                await partition.read_index().wait()
+                promise.resolve(await self.run(partition))
+            except PlaitError as error:
+                promise.reject(error)
+            except Exception:  # the host fences the replica, but the caller must not wait forever
+                promise.reject(OutcomeUnknown(f"internal error in {partition.name}", forgotten=True))
+                raise
+
+    def fields(self) -> list[Any]:
+        return []
+
+    def payload(self) -> Sequence[Buffer]:
+        return [cbor2.dumps([getattr(self, each.name) for each in dataclasses.fields(self)])]  # type: ignore[arg-type]  # all are dataclasses
+
+    @classmethod
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
+        return cls(*cbor2.loads(bytes(payload)))
+
+    @staticmethod
+    def encode_response(result: Any) -> Response:
+        return [], [cbor2.dumps(result)]
+
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
+        return cls.decode_result(cbor2.loads(bytes(payload)))
+
+    @staticmethod
+    def decode_result(plain: Any) -> T:
+        result: T = plain
+        return result
+
+
+@dataclass(frozen=True, slots=True)
+class AppendRpc(StreamRpc[list[int]]):
+    """Store appends as one batch, and return the ID or refusal of each. A retry gets the first outcomes."""
+
+    KIND: ClassVar[int] = 215
+    incarnation: int
+    number: int
+    appends: Sequence[Append]
+
+    @property
+    def wait_ms(self) -> int:
+        return PUBLISH_WAIT_MS
+
+    @classmethod
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
+        incarnation, number, rows = cbor2.loads(bytes(payload))
+        appends = [Append(*row) for row in rows]
+        return cls(incarnation, number, [a._replace(trim=Trim(*a.trim)) if a.trim else a for a in appends])
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[list[int]]) -> None:
+        partition, request = replicas.partition_of(group), (self.incarnation, self.number)
+        if partition is None or partition.failure is not None:
+            promise.reject(no_replica_error(group) if partition is None else partition.refusal())
+            return
+        last, in_flight = partition.state.stream.last_request(self.incarnation), partition.publishes.appends
+        if last is not None and tuple(last.request) == request:
+            promise.resolve(last.outcomes())
+        elif last is not None and tuple(last.request) > request:
+            promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
+        elif request in in_flight:
+            in_flight[request].then(promise.complete_from)
+        else:
+            in_flight[request] = outcomes = Promise()
+            outcomes.then(lambda _: in_flight.__delitem__(request))
+            outcomes.then(promise.complete_from)
+            self._publish(replicas, group, partition, outcomes)
+
+    def _publish(
+        self, replicas: LocalReplicas, group: int, partition: Partition, outcomes: Promise[list[int]]
+    ) -> None:
+        request = AppendRequest((self.incarnation, self.number), self.appends)
+        batch = request.batch(partition.wall_ms())
+        publish = Publish(batch, read_header(batch), f"stream/{self.incarnation}", appends=request)
+
+        def respond(done: Promise[Any]) -> None:
+            if done.error is not None:
+                outcomes.reject(done.error)
+            else:
+                assert request.stamp is not None, "an accepted publish has IDs"
+                outcomes.resolve(request.stamp.outcomes())
+
+        def on_published(done: Promise[Published]) -> None:
+            if done.error is None and request.stamp is not None and not request.stamp.runs:
+                # The outcomes may depend on earlier proposals, so they hold only once those have committed.
+                partition.stream.propose([Command.STREAM_DELETE, []]).then(respond)
+            else:
+                respond(done)
+
+        publish.promise.then(on_published)
+        post(replicas, group, publish, publish.promise)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadStreamRpc(StreamRpc[Page]):
+    """Read a page of the entries first_id..last_id, waiting up to `max_wait_ms` for the first."""
+
+    KIND: ClassVar[int] = 216
+    READ_ONLY: ClassVar[bool] = True
+    first_id: int
+    last_id: int
+    count: int
+    reverse: bool
+    max_wait_ms: int
+
+    @property
+    def wait_ms(self) -> int:
+        return self.max_wait_ms
+
+    async def run(self, partition: Partition) -> Page:
+        state, deadline = partition.state, trio.current_time() + self.max_wait_ms / 1_000
+        while True:
+            end = state.last_stable_offset
+            entries = await partition.stream.read(self.first_id, self.last_id, self.count, self.reverse)
+            left_s = deadline - trio.current_time()
+            if entries or left_s <= 0:
+                return Page(entries, 0 < len(entries) < self.count and is_full_page(entries))
+            await partition.stream.wait(end, left_s * 1_000)
+
+    @staticmethod
+    def decode_result(plain: Any) -> Page:
+        return Page([StreamEntry(*each) for each in plain[0]], plain[1])
+
+
+@dataclass(frozen=True, slots=True)
+class DescribeStreamRpc(StreamRpc[StreamInfo]):
+    KIND: ClassVar[int] = 217
+    READ_ONLY: ClassVar[bool] = True
+    with_entries: bool
+
+    async def run(self, partition: Partition) -> StreamInfo:
+        return await partition.stream.describe(self.with_entries)
+
+    @staticmethod
+    def decode_result(plain: Any) -> StreamInfo:
+        length, last_id, max_deleted_id, added, first, last = plain
+        return StreamInfo(
+            length, last_id, max_deleted_id, added, first and StreamEntry(*first), last and StreamEntry(*last)
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteEntriesRpc(StreamRpc[int]):
+    """Delete entries by ID, and return how many existed. A retry does not count what a lost attempt deleted."""
+
+    KIND: ClassVar[int] = 218
+    ids: Sequence[int]
+
+    async def run(self, partition: Partition) -> int:
+        deleted = 0
+        for at in range(0, len(self.ids), DELETES_PER_COMMAND):
+            if found := await partition.stream.find(self.ids[at : at + DELETES_PER_COMMAND]):
+                check_gaps(partition)
+                entries = [[offset, entry_id] for entry_id, offset in found.items()]
+                deleted += await partition.stream.submit([Command.STREAM_DELETE, entries])
+        return deleted
+
+
+@dataclass(frozen=True, slots=True)
+class TrimStreamRpc(StreamRpc[int]):
+    """Trim, and return the number of removed entries."""
+
+    KIND: ClassVar[int] = 219
+    trim: Sequence[Any]
+
+    @property
+    def IDEMPOTENT(self) -> bool:  # type: ignore[override]  # noqa: N802
+        return not Trim(*self.trim).limit
+
+    async def run(self, partition: Partition) -> int:
+        trim = Trim(*self.trim)
+        before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
+        return int(await partition.stream.submit([Command.STREAM_TRIM, list(trim), before]))
+
+
+@dataclass(frozen=True, slots=True)
+class SetStreamIdRpc(StreamRpc[str]):
+    """Set the last ID and the counters. Return "", or what forbids it: "deleted", "top" or "length"."""
+
+    KIND: ClassVar[int] = 220
+    IDEMPOTENT: ClassVar[bool] = False
+    last_id: int
+    entries_added: int | None
+    max_deleted_id: int
+
+    async def run(self, partition: Partition) -> str:
+        state, end = partition.state, partition.state.last_stable_offset
+        top = await partition.stream.read(0, ID_MAX, 1, reverse=True)
+        if partition.leader is None:
+            raise partition.refusal()
+        publishes, top_id = partition.publishes, top[0].id if top else 0
+        ids, proposed = publishes.stream_ids, publishes.proposed_next
+        if proposed != end:
+            top_id = max(top_id, ids.last_id(proposed, publishes.log_time_ms))
+        if self.last_id < state.stream.max_deleted_id:
+            return "deleted"
+        if self.last_id < top_id:
+            return "top"
+        if self.entries_added is not None and self.entries_added < state.stream.length:
+            return "length"
+        applied: Promise[None] = Promise()
+        ids.proposed_id = mine = (proposed, self.last_id)
+
+        def on_result(result: Any) -> None:
+            if ids.proposed_id is mine:
+                ids.proposed_id = None
+            applied.complete(result)
+
+        # Not through the mailbox: the command must be proposed in the term that assigns IDs after it.
+        command = [Command.STREAM_SET_ID, *mine, self.entries_added, self.max_deleted_id]
+        partition.leader.proposals.add(command, on_result)
+        partition.schedule_turn()
+        await applied.wait()
+        return ""
+
+
+def check_gaps(partition: Partition) -> None:
+    """Raise LimitReached if the stream cannot remember more deleted entries."""
+    if partition.state.compaction.gaps >= GAPS_MAX:
+        raise LimitReached(
+            f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it before deleting more"
+        )
+
+
+RPCS = (AppendRpc, ReadStreamRpc, DescribeStreamRpc, DeleteEntriesRpc, TrimStreamRpc, SetStreamIdRpc)
