@@ -1,5 +1,191 @@
 """XRANGE, XREVRANGE, XLEN and XREAD."""
 
-from gateways.redis.table import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+import math
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+
+from gateways.redis.arguments import integer
+from gateways.redis.entry import entry_reply
+from gateways.redis.errors import SYNTAX, RedisError
+from gateways.redis.keys import Keys
+from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply, Several, encode
+from gateways.redis.session import Request
+from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
+from gateways.redis.table import Command, Handlers
+from node.broker import TopicView
+from node.broker.streams import ID_MAX, Page, StreamInfo
+from plait.wire.errors import PlaitError
+
+REPLY_BYTES_MAX = 128 << 20
+"""Maximum size of a reply. A larger range is an error, and XREAD returns the entries up to this size."""
+POLL_MS = 10_000
+"""The longest wait at a leader. The next request then checks that it still leads."""
+ALL = (1 << 63) - 1
+_GROUP_OPTIONS = {b"GROUP": 2, b"NOACK": 0, b"CLAIM": 1}
+
+
+class _Reader:
+    """Reads the ranges of one command page by page, and encodes each page at once to bound memory and pauses."""
+
+    def __init__(self, request: Request) -> None:
+        self.keys = Keys(request.session)
+        self.left_bytes = REPLY_BYTES_MAX
+        self._request = request
+
+    async def describe(self, key: bytes) -> StreamInfo | None:
+        streams = self._request.broker.streams
+        return await self.keys.run(key, lambda stream: streams.describe(stream.name, with_entries=False).wait())
+
+    async def page(
+        self, key: bytes, first_id: int, last_id: int, count: int, reverse: bool = False, wait_ms: int = 0
+    ) -> Page | None:
+        """Return None if the key is missing."""
+
+        async def read(stream: TopicView) -> Page:
+            streams = self._request.broker.streams
+            return await streams.read(stream.name, first_id, last_id, count, reverse, wait_ms).wait()
+
+        return await self.keys.run(key, read)
+
+    async def complete(
+        self, key: bytes, page: Page | None, first_id: int, last_id: int, count: int, reverse: bool = False
+    ) -> Encoded:
+        """Encode a range, given its first page. It is incomplete if `left_bytes` ends up negative."""
+        parts, found = [], 0
+        while page is not None:
+            parts.append(encode(Several(map(entry_reply, page.entries)), 2))
+            self.left_bytes -= len(parts[-1])
+            found += len(page.entries)
+            if not page.more or self.left_bytes < 0:
+                break
+            reached = page.entries[-1].id
+            first_id, last_id = (first_id, reached - 1) if reverse else (reached + 1, last_id)
+            page = await self.page(key, first_id, last_id, count - found, reverse)
+        return Encoded(b"".join((b"*%d\r\n" % found, *parts)))
+
+
+async def xrange(request: Request, reverse: bool) -> Reply:
+    _, key, start, end, *options = request.args
+    first_id, last_id = parse_range_start(end if reverse else start), parse_range_end(start if reverse else end)
+    count, reader = ALL, _Reader(request)
+    for at in range(0, len(options), 2):
+        if options[at].upper() != b"COUNT" or at + 1 == len(options):
+            raise RedisError(SYNTAX)
+        count = max(0, integer(options[at + 1]))
+    page = await reader.page(key, first_id, last_id, count, reverse)
+    if page is not None and not count:
+        return NULL_ARRAY
+    reply = await reader.complete(key, page, first_id, last_id, count, reverse)
+    if reader.left_bytes < 0:
+        raise RedisError(f"ERR the range is larger than {REPLY_BYTES_MAX >> 20} MiB; read it in parts with COUNT")
+    return reply
+
+
+async def xlen(request: Request) -> Reply:
+    info = await _Reader(request).describe(request.args[1])
+    return 0 if info is None else info.length
+
+
+@dataclass(slots=True)
+class _Cursor:
+    key: bytes
+    first_id: int
+    count: int
+    page: Page | None = None
+
+
+async def xread(request: Request) -> Reply:
+    count, block_ms, keys, ids = _parse_read(request)
+    reader = _Reader(request)
+    cursors = [await _open_cursor(reader, key, after, count) for key, after in zip(keys, ids, strict=True)]
+    reply = await _read_all(reader, cursors)
+    if reply or block_ms is None or not request.may_block:
+        return reply or NULL_ARRAY
+    with trio.move_on_after(block_ms / 1_000 or math.inf) as timeout:
+        async with trio.open_nursery() as nursery:
+            for cursor in cursors:
+                nursery.start_soon(_wait, reader, cursor, nursery.cancel_scope)
+    if timeout.cancelled_caught and not any(cursor.page for cursor in cursors):
+        return NULL_ARRAY
+    return await _read_all(reader, cursors) or NULL_ARRAY
+
+
+async def _open_cursor(reader: _Reader, key: bytes, after: bytes, count: int) -> _Cursor:
+    if after == b">":
+        raise RedisError(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+        )
+    if after == b"$":
+        info = await reader.describe(key)
+        return _Cursor(key, 1 if info is None else info.last_id + 1, count)
+    if after != b"+":
+        return _Cursor(key, parse_id(after) + 1, count)
+    last = await reader.page(key, 0, ID_MAX, 1, reverse=True)
+    return _Cursor(key, last.entries[0].id, 1, last) if last and last.entries else _Cursor(key, 1, count)
+
+
+async def _read_all(reader: _Reader, cursors: list[_Cursor]) -> Pairs:
+    reply = Pairs()
+    for cursor in cursors:
+        page = cursor.page or await reader.page(cursor.key, cursor.first_id, ID_MAX, cursor.count)
+        if page is not None and page.entries:
+            entries = await reader.complete(cursor.key, page, cursor.first_id, ID_MAX, cursor.count)
+            reply.append((cursor.key, entries))
+            if reader.left_bytes < 0:
+                break
+    return reply
+
+
+async def _wait(reader: _Reader, cursor: _Cursor, waiting: trio.CancelScope) -> None:
+    """End the wait for all streams once this one has entries."""
+    while cursor.page is None:
+        try:
+            page = await reader.page(cursor.key, cursor.first_id, ID_MAX, cursor.count, wait_ms=POLL_MS)
+        except RedisError:  # the key has another type for now, which does not end the wait in Redis either
+            page = None
+        except PlaitError:  # the read after the wait reports it
+            break
+        if page is None:
+            await reader.keys.created([cursor.key])
+        elif page.entries:
+            cursor.page = page
+    waiting.cancel()
+
+
+def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[bytes]]:
+    """Return the count, the time to block, the keys and their IDs."""
+    args, count, block_ms = request.args, ALL, None
+    for at in range(1, len(args), 2):
+        word, left = args[at].upper(), len(args) - at - 1
+        if word == b"STREAMS" and left:
+            if left % 2:
+                raise RedisError(
+                    "ERR Unbalanced 'xread' list of streams: "
+                    "for each stream key an ID, '+', or '$' must be specified."
+                )
+            return count, block_ms, args[at + 1 : -left // 2], args[-left // 2 :]
+        if word == b"COUNT" and left:
+            count = max(0, integer(args[at + 1])) or ALL
+        elif word == b"BLOCK" and left:
+            block_ms = integer(args[at + 1], "ERR timeout is not an integer or out of range")
+            if not 0 <= block_ms <= ALL - request.session.env.clock.wall_ms():
+                raise RedisError("ERR timeout is negative" if block_ms < 0 else "ERR timeout is out of range")
+        elif word in _GROUP_OPTIONS and left >= _GROUP_OPTIONS[word]:
+            raise RedisError(
+                f"ERR The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead."
+            )
+        else:
+            break
+    raise RedisError(SYNTAX)
+
+
+HANDLERS: Handlers = {
+    "XRANGE": Command(partial(xrange, reverse=False), -4),
+    "XREVRANGE": Command(partial(xrange, reverse=True), -4),
+    "XLEN": Command(xlen, 2),
+    "XREAD": Command(xread, -4, blocking=True),
+}

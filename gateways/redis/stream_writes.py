@@ -1,5 +1,161 @@
 """XADD, XDEL, XTRIM and XSETID."""
 
-from gateways.redis.table import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from collections.abc import Awaitable
+from contextlib import suppress
+from hashlib import blake2b
+
+from msgspec import msgpack
+
+from gateways.redis.arguments import integer
+from gateways.redis.entry import to_record
+from gateways.redis.errors import SYNTAX, RedisError, wrong_arity
+from gateways.redis.keys import Keys
+from gateways.redis.replies import OK, Reply
+from gateways.redis.session import Request, Session
+from gateways.redis.stream_ids import INVALID_ID, format_id, parse_id
+from gateways.redis.stream_options import parse_options
+from gateways.redis.table import Command, Handlers
+from node.broker import TopicView
+from node.broker.streams import EXHAUSTED, Append
+from plait.wire.errors import NotFound
+from replication.runtime.actor import Promise
+
+_DIGEST_BYTES = 16
+_SET_ID_ERRORS = {
+    "deleted": "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+    "top": "ERR The ID specified in XSETID is smaller than the target stream top item",
+    "length": "ERR The entries_added specified in XSETID is smaller than the target stream length",
+}
+
+
+class Adder:
+    """One connection's XADD commands, which overlap in a pipeline and keep their order."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._keys = Keys(session)
+        self._last_retry: Promise[Reply] | None = None
+
+    def add(self, key: bytes, append: Append, create: bool) -> Reply:
+        """Return a Promise if later commands may start at once, and otherwise a coroutine."""
+        stream, trim = self._keys.cached(key), append.trim
+        is_retrying = self._last_retry is not None and not self._last_retry.done
+        if stream is None or is_retrying or (trim is not None and not trim.is_atomic):
+            return self._resolve_and_add(key, append, create, self._last_retry)
+        reply: Promise[Reply] = Promise()
+
+        def on_added(added: Promise[int]) -> None:
+            if added.error is None:
+                outcome = _reply(added.result())
+                reply.reject(outcome) if type(outcome) is RedisError else reply.resolve(outcome)
+            elif isinstance(added.error, NotFound):  # deleted through another node
+                previous, self._last_retry = self._last_retry, reply
+                self._session.node.tasks.spawn("redis retry", self._retry, reply, key, append, create, previous)
+            else:
+                reply.reject(added.error)
+
+        self._session.broker.streams.append(stream.name, append).then(on_added)
+        return reply
+
+    async def _retry(
+        self, reply: Promise[Reply], key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
+    ) -> None:
+        try:
+            reply.resolve(await self._resolve_and_add(key, append, create, previous))
+        except Exception as error:  # the session logs a bug
+            reply.reject(error)
+
+    async def _resolve_and_add(
+        self, key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
+    ) -> Reply:
+        if previous is not None:
+            with suppress(Exception):  # that command's reply has its error
+                await previous.wait()
+        streams = self._session.broker.streams
+        outcome = await self._keys.run(key, lambda stream: streams.append(stream.name, append).wait(), create)
+        reply = None if outcome is None else _reply(outcome)
+        if isinstance(reply, RedisError):
+            raise reply
+        return reply
+
+
+def _reply(outcome: int) -> bytes | RedisError:
+    if outcome > 0:
+        return format_id(outcome)
+    if outcome == EXHAUSTED:
+        return RedisError("ERR The stream has exhausted the last possible ID, unable to add more items")
+    return RedisError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+
+
+def xadd(request: Request) -> Reply:
+    args, adder = request.args, request.session.state(Adder)
+    if args[2] == b"*" and len(args) % 2:
+        return adder.add(args[1], Append(*to_record(args[3:])), True)
+    options = parse_options(args, is_add=True)
+    requested, fields = args[options.end] if options.end < len(args) else b"*", args[options.end + 1 :]
+    any_sequence = requested.endswith(b"-*")
+    if any_sequence and requested.count(b"-") > 1:
+        raise RedisError(INVALID_ID)
+    entry_id = None if requested == b"*" else parse_id(requested.removesuffix(b"-*"))
+    if options.producer and entry_id is not None:
+        raise RedisError(f"{SYNTAX}, IDMP/IDMPAUTO can be used only with auto-generated IDs")
+    if not fields or len(fields) % 2:
+        raise wrong_arity("xadd")
+    if entry_id == 0 and not any_sequence:
+        raise RedisError("ERR The ID specified in XADD must be greater than 0-0")
+    producer = token = b""
+    if options.producer:
+        content = options.token or msgpack.encode(sorted(zip(fields[::2], fields[1::2], strict=True)))
+        producer, token = _digest(options.producer), _digest(content)
+    append = Append(*to_record(fields), entry_id, any_sequence, options.trim, producer, token)
+    return adder.add(args[1], append, options.create)
+
+
+def _digest(value: bytes) -> bytes:
+    return blake2b(value, digest_size=_DIGEST_BYTES).digest()
+
+
+async def xdel(request: Request) -> Reply:
+    def delete(stream: TopicView) -> Awaitable[int]:
+        return request.broker.streams.delete(stream.name, [parse_id(each) for each in request.args[2:]]).wait()
+
+    return await Keys(request.session).run(request.args[1], delete) or 0
+
+
+async def xtrim(request: Request) -> Reply:
+    trim, streams = parse_options(request.args, is_add=False).trim, request.broker.streams
+    assert trim is not None, "the parser requires a threshold"
+    return await Keys(request.session).run(request.args[1], lambda each: streams.trim(each.name, trim).wait()) or 0
+
+
+async def xsetid(request: Request) -> Reply:
+    args, streams = request.args, request.broker.streams
+    last_id, added, max_deleted_id = parse_id(args[2]), None, 0
+    for at in range(3, len(args), 2):
+        word = args[at].upper() if at + 1 < len(args) else b""
+        if word == b"ENTRIESADDED":
+            if (added := integer(args[at + 1])) < 0:
+                raise RedisError("ERR entries_added must be positive")
+        elif word == b"MAXDELETEDID":
+            if (max_deleted_id := parse_id(args[at + 1])) > last_id:
+                raise RedisError(
+                    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
+                )
+        else:
+            raise RedisError(SYNTAX)
+    refusal = await Keys(request.session).run(
+        args[1], lambda stream: streams.set_id(stream.name, last_id, added, max_deleted_id).wait()
+    )
+    if refusal != "":
+        raise RedisError("ERR no such key" if refusal is None else _SET_ID_ERRORS[refusal])
+    return OK
+
+
+HANDLERS: Handlers = {
+    "XADD": Command(xadd, -5, pipelined=True),
+    "XDEL": Command(xdel, -3),
+    "XTRIM": Command(xtrim, -4),
+    "XSETID": Command(xsetid, -3),
+}

@@ -31,6 +31,7 @@ from node.broker.reader import Reader
 from node.broker.receiver import Receiver
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
+from node.broker.streams import Streams
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
@@ -102,6 +103,7 @@ class Broker:
         self.pubsub = PubSub(metadata, tasks, forwarder.peers)
         self.reader = Reader(metadata, resolver, rpc)
         self.logs = TopicLogs(metadata, resolver, rpc, tasks, replicas)
+        self.streams = Streams(metadata, resolver, rpc, tasks, forwarder, limits)
         self.consumers = ConsumerService(
             metadata, resolver, rpc, tasks, consumer_router, attachments, self.subscriptions, exclusives
         )

@@ -75,7 +75,7 @@ class Streams:
         if append.key is None and "compact" in getattr(topic.settings, "cleanup", ""):
             raise BatchInvalid(f"the entry for {topic.name} {NO_KEY}; nothing was stored")
         group, trim = topic.groups[0], append.trim
-        if trim is None or (trim.min_id is None and not trim.ref):
+        if trim is None or trim.is_atomic:
             return self._appenders.add(group, append, size_bytes)
         added = self._appenders.add(group, append._replace(trim=None), size_bytes)
         return spawn_request(self._tasks, "append", self._trim_after(added, group, trim))

@@ -34,6 +34,7 @@ from node.partition.publish import PublishHandler
 from node.partition.queue_lifecycle import QueueLifecycle
 from node.partition.retention import Retention
 from node.partition.settings_barrier import SettingsBarrier
+from node.partition.stream_reader import StreamReader
 from node.partition.subscription_sync import SubscriptionSync
 from node.records.cache import RecordCache
 from node.records.entries import KIND_COMMANDS
@@ -74,6 +75,7 @@ class Partition(Actor):
         self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
         self.publishes.features = context.features
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
+        self.stream = StreamReader(self, log, context.tasks)
         self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
         self.dispatcher.on_caught_up = lambda: self.post(Poll(), always=True)
@@ -93,7 +95,7 @@ class Partition(Actor):
             context, topic, number, self.state, log, self._dead_lettered, post, self.publishes.traffic
         )
         self.subscription_sync = SubscriptionSync(
-            context, topic, number, self.state, log, self.dispatcher, self.publishes.traffic, self._post_or_reject
+            context, topic, number, self.state, log, self.dispatcher, self.publishes.traffic, self.post_or_reject
         )
         self.cleaner = LogCleaner(self.name, self.state, log, context, post, self.schedule_turn)
         self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
@@ -237,13 +239,15 @@ class Partition(Actor):
     def apply(self, entries: Iterable[Entry]) -> None:
         """Apply committed entries, then complete the requests that were waiting for them."""
         before = self.state.last_stable_offset, self.state.next_offset
-        leader = self.leader
+        leader, start_offset = self.leader, self.state.start_offset
         completed: list[tuple[Waiter, Any]] = []
         for entry in entries:
             results = self.state.apply(entry)
             self.retention.release_pending |= entry.kind == KIND_COMMANDS
             if leader is not None:
                 completed.extend(leader.proposals.pop_applied(entry, results))
+        if self.state.start_offset != start_offset and not self.state.is_queue:  # a stream append can trim
+            self.retention.release_pending = True
         if self.state.discards.unreported:
             self.report_discards()
         has_new_records = (self.state.last_stable_offset, self.state.next_offset) != before
@@ -327,6 +331,9 @@ class Partition(Actor):
     def log_time_ms(self, now_ns: int) -> int:
         return self.log_clock.log_time_ms(now_ns, self._context.clock.wall_ms(), self.state.log_time_ms)
 
+    def wall_ms(self) -> int:
+        return self._context.clock.wall_ms()
+
     def schedule_turn(self) -> None:
         """Make sure that `handle` runs soon, even if no request arrives."""
         if not self._scheduled:
@@ -350,7 +357,7 @@ class Partition(Actor):
         release_ns = self.retention.next_release_ns if self.retention.release_pending else None
         self.advance_alarm((release_ns, self.fetches.next_deadline_ns))
 
-    def _post_or_reject(self, message: Submit | Locate) -> None:
+    def post_or_reject(self, message: Submit | Locate) -> None:
         self.post(message, always=True)
         if self.stopped:
             message.promise.reject(self.failure or NotLeader(f"{self.name} is closed on this node; try again"))

@@ -24,6 +24,7 @@ from cluster.model.features import (
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
+from node.partition.stream_ids import AppendRequest, IdAssigner
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
     OptionRun,
@@ -33,13 +34,14 @@ from node.records.delivery_options import (
     resolve_attributes,
 )
 from node.records.entries import KIND_BATCH, Command, encode_batch
+from node.records.stream_ids import ID_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
-from plait.wire.batch import BatchHeader, assigned
-from plait.wire.errors import BadRequest, Closed, NotFound, OutcomeUnknown, Overloaded, PlaitError
+from plait.wire.batch import BatchHeader, assigned, read_header
+from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, OutcomeUnknown, Overloaded, PlaitError
 from plait.wire.header import with_max_timestamp
 from replication.machine.interface import Proposal
 from replication.runtime.actor import Promise
@@ -104,6 +106,8 @@ class Publish:
     """A validation error to reject the publish with, unless it is a retry of an accepted batch."""
     options: Sequence[OptionRun] = ()
     """The records' delivery options combined with the queue's settings."""
+    appends: AppendRequest | None = None
+    """The stream appends that the batch holds. Those that get no ID are removed from it before it is proposed."""
 
 
 class PublishHandler:
@@ -138,6 +142,9 @@ class PublishHandler:
         self.proposed_next = state.next_offset  # the offset after the last proposed record
         self._unleasable: deque[int] = deque()  # base offsets of batches that cannot be leased until applied
         self.proposals: list[tuple[Proposal, Publish]] = []
+        self.stream_ids = IdAssigner(state)
+        self.appends: dict[tuple[int, int], Promise[list[int]]] = {}
+        """The outcomes of the stream append requests in flight, which their retries wait for."""
         self.log_time_ms = 0
         self.traffic = TrafficCounters()
 
@@ -147,6 +154,7 @@ class PublishHandler:
         self._producers = SpeculativeProducers(self._state.producers)
         self.proposed_next = self._state.next_offset
         self._unleasable.clear()
+        self.stream_ids = IdAssigner(self._state)
 
     @property
     def leasable_next(self) -> int:
@@ -255,6 +263,7 @@ class PublishHandler:
                 self._unleasable.pop()
             if publish.header.producer_id >= 0:
                 self._producers.withdraw()
+        self.stream_ids.withdraw(self.proposed_next)
         self.proposals.clear()
 
     def on_failed(self, publish: Publish, error: PlaitError, now_ns: int) -> None:
@@ -329,12 +338,41 @@ class PublishHandler:
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
             return
+        if publish.appends is not None:
+            self._propose_appends(publish, publish.appends, now_ns)
+            return
+        needs_ids = self.stream_ids.is_active
+        if needs_ids and (error := self._check_ids_left(publish)) is not None:
+            self.on_failed(publish, error, now_ns)
+            return
         if not self._begin_sequence(publish, waited):
             self._release_permit(publish, now_ns)
             return
         if isinstance(outcome, Evict):
             self.evict(outcome)
-        self._propose(publish)
+        if needs_ids:
+            stamp = self.stream_ids.stamp_records(publish.header.count, self.proposed_next, self.log_time_ms)
+            self._propose(publish, stamp.encode())
+        else:
+            self._propose(publish)
+
+    def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
+        stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
+        if not stamp.runs:
+            publish.promise.resolve(Published(self._partition, -1, self.log_time_ms, 0, False))
+            self._release_permit(publish, now_ns)
+            return
+        if stamp.skipped:
+            publish.batch = appends.batch(publish.header.base_timestamp_ms)
+            publish.header = read_header(publish.batch)
+        self._propose(publish, stamp.encode())
+
+    def _check_ids_left(self, publish: Publish) -> PlaitError | None:
+        if self.stream_ids.last_id(self.proposed_next, self.log_time_ms) + publish.header.count <= ID_MAX:
+            return None
+        return LimitReached(
+            f"a Redis client has used up the stream IDs of {self._name}; nothing was stored: recreate the topic"
+        )
 
     def _begin_sequence(self, publish: Publish, waited: bool) -> bool:
         """Register the batch's producer sequence. If it is a duplicate or invalid, handle it and return False."""
@@ -355,14 +393,14 @@ class PublishHandler:
         self._in_flight[_key(publish.header)] = publish
         return True
 
-    def _propose(self, publish: Publish) -> None:
+    def _propose(self, publish: Publish, stamp: bytes = b"") -> None:
         header = publish.header
         batch = publish.batch
         if self.stamps_append_time:
             batch = with_max_timestamp(batch, self.log_time_ms, append_time=True)
         parts = assigned(batch, self.proposed_next, self.term)
         attributes = self._attributes(publish)
-        payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes)
+        payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp)
         if publish.origin != NO_FORWARD_ID:
             self._by_forward_id[publish.origin] = publish
         self.proposals.append((Proposal(KIND_BATCH, self.proposed_next, header.count, payload), publish))

@@ -81,7 +81,12 @@ class IdAssigner:
         runs: list[list[int]] = []
         skipped: list[tuple[int, int]] = []
         trims: list[tuple[int, Trim]] = []
+        tokens: list[tuple[bytes, bytes, int]] = []
+        recent = {(producer, token): each for _, stamp in self._proposed for producer, token, each in stamp.tokens}
         for position, append in enumerate(request.appends):
+            if append.producer and (first_id := self._find_repeated(append, recent, log_time_ms)):
+                skipped.append((position, first_id))
+                continue
             entry_id = _choose_id(append, last_id, now_id)
             if entry_id < 0:
                 skipped.append((position, entry_id))
@@ -92,14 +97,24 @@ class IdAssigner:
                 runs.append([entry_id, 1])
             last_id = entry_id
             stored += 1
+            if append.producer:
+                recent[append.producer, append.token] = entry_id
+                tokens.append((append.producer, append.token, entry_id))
             if append.trim is not None:
                 if trims and trims[-1][1] == append.trim:
                     trims.pop()  # the later trim removes the same entries, and more
                 trims.append((stored, append.trim))
-        request.stamp = stamp = Stamp(runs, request.request, skipped, trims)
+        request.stamp = stamp = Stamp(runs, request.request, skipped, trims, tokens)
         if stored:
             self._proposed.append((end + stored, stamp))
         return stamp
+
+    def _find_repeated(self, append: Append, recent: dict[tuple[bytes, bytes], int], now_ms: int) -> int | None:
+        idempotence = self._state.stream.idempotence
+        if (first_id := recent.get((append.producer, append.token))) is None:
+            return idempotence.find(append.producer, append.token, now_ms)
+        idempotence.duplicates += 1
+        return first_id
 
 
 def _choose_id(append: Append, last_id: int, now_id: int) -> int:

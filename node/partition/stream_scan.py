@@ -1,7 +1,7 @@
 """Finds and reads a stream's entries in the log.
 
 IDs rise with offsets and every batch holds its own, so the log is the index: a lookup is a binary search over
-batches. A bounded table of positions seen earlier narrows it, and answers a reader that continues where it stopped.
+batches. A bounded table of positions seen earlier narrows it, and serves a reader that resumes.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class StreamScan:
                 continue
             low, high = max(low, entry.base_offset), min(high, entry.base_offset + entry.record_count - 1)
             entries = await self._entries(entry, low, high)
-            size_bytes += sum(len(each.value or b"") + len(each.key or b"") + len(each.headers) for each in entries)
+            size_bytes += _size_bytes(entries)
             found += reversed(entries) if reverse else entries
             first, end = (first, low) if reverse else (high + 1, end)
         if found:
@@ -144,9 +144,7 @@ class StreamScan:
     async def _entries(self, entry: Entry, first: int, last: int) -> list[StreamEntry]:
         batch = self._decoded
         if batch is None or batch.first != entry.base_offset or batch.run(first, first) is None:
-            work = partial(DecodedBatch, entry)
-            batch = decode_inline(work, entry.record_count) or await decode_in_thread(self._tasks, work)
-            self._decoded = batch
+            batch = self._decoded = await self._decode(entry)
         run = batch.run(first, last)
         if run is None:  # removed while it was being read
             return []
@@ -154,6 +152,11 @@ class StreamScan:
             StreamEntry(entry_id, record.offset, record.key, record.value, record.packed_headers)
             for entry_id, record in zip(BatchIds(entry).between(first, last), iterate_run(run), strict=False)
         ]
+
+    async def _decode(self, entry: Entry) -> DecodedBatch:
+        work = partial(DecodedBatch, entry)
+        batch = decode_inline(work, entry.record_count)
+        return batch if batch is not None else await decode_in_thread(self._tasks, work)
 
     async def _batch(self, offset: int, read_from: int, read_bytes: int) -> Entry | None:
         """Return the batch of a live offset, or None if the offset was removed during the read."""
@@ -169,6 +172,14 @@ class StreamScan:
             if (entry := _containing(self._read, offset)) is not None:
                 return entry
         raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
+
+
+def is_full_page(entries: Sequence[StreamEntry]) -> bool:
+    return len(entries) >= PAGE_ENTRIES or _size_bytes(entries) >= PAGE_BYTES
+
+
+def _size_bytes(entries: Sequence[StreamEntry]) -> int:
+    return sum([len(each.value or b"") + len(each.key or b"") + len(each.headers) for each in entries])
 
 
 def _containing(entries: Sequence[Entry] | None, offset: int) -> Entry | None:

@@ -1,7 +1,8 @@
 """Encoding of a partition's Raft log entries: record batches and commands.
 
     batch entry    version u8 | flags u8 | log time i64 | forward incarnation u64 | forward request u64 |
-                   with HAS_ATTRIBUTES: length u32, CBOR [[first, last, deliver at, ...], ...] | RecordBatch
+                   with HAS_ATTRIBUTES: length u32, CBOR [[first, last, deliver at, ...], ...] |
+                   with HAS_STAMP: length u32, CBOR Stamp | RecordBatch
     command entry  CBOR [version, log time, [[command, ...], ...]]
 
 The batch is stored exactly as a Kafka consumer receives it. The leader patches its base offset and leader epoch,
@@ -41,6 +42,9 @@ VERSION_ATTRIBUTES = 2
 
 HAS_ATTRIBUTES = 0x01
 """Batch entry flag: record attributes (node/delivery/attributes.py) precede the batch."""
+
+HAS_STAMP = 0x02
+"""Batch entry flag, only in topics: stream IDs (node/records/stream_ids.py) precede the batch."""
 
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
@@ -203,8 +207,16 @@ class Command(IntEnum):
     ACK_DELIVERED = 190
     """(subscription, items): like ACK, for records that were delivered under any lease, even one that ended."""
 
+    STREAM_DELETE = 215
+    """([[offset, ID], ...]): delete stream entries. Returns how many still existed."""
+    STREAM_TRIM = 216
+    """(Trim, offset of its minimum ID or None): remove the oldest stream entries. Returns their number."""
+    STREAM_SET_ID = 217
+    """(next offset, last ID, entries added or None, highest deleted ID or 0): set a stream's counters."""
+
 
 COMMANDS_SINCE: dict[int, int] = {
+    **dict.fromkeys(range(Command.STREAM_DELETE, Command.STREAM_SET_ID + 1), ACCOUNTING_FEATURE),
     Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,
     Command.REJECT: ATTRIBUTES_FEATURE,
     Command.ACK_DELIVERED: ACCOUNTING_FEATURE,
@@ -261,8 +273,12 @@ def encode_batch(
     forward_id: tuple[int, int],
     batch_parts: Sequence[Buffer],
     attributes: Sequence[RecordAttributes] = (),
+    stamp: bytes = b"",
 ) -> bytes:
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
+    if stamp:
+        head = _ENVELOPE.pack(VERSION_ATTRIBUTES, HAS_STAMP, log_time_ms, *forward_id)
+        return b"".join((head, _LENGTH.pack(len(stamp)), stamp, *batch_parts))
     if not attributes:
         return b"".join((_ENVELOPE.pack(VERSION, 0, log_time_ms, *forward_id), *batch_parts))
     encoded = cbor2.dumps([list(attrs if attrs.message_id else attrs[:-1]) for attrs in attributes])
@@ -284,7 +300,7 @@ def read_envelope(payload: Buffer) -> Envelope:
 def batch_of(payload: Buffer) -> memoryview:
     """Return a zero-copy view of the batch in a batch entry."""
     view = memoryview(payload)
-    if view[1] & HAS_ATTRIBUTES:
+    if view[1] & (HAS_ATTRIBUTES | HAS_STAMP):
         return view[ENVELOPE_BYTES + _LENGTH.size + _LENGTH.unpack_from(view, ENVELOPE_BYTES)[0] :]
     return view[ENVELOPE_BYTES:]
 
@@ -297,6 +313,14 @@ def read_attributes(payload: Buffer) -> list[RecordAttributes]:
     start = ENVELOPE_BYTES + _LENGTH.size
     (length,) = _LENGTH.unpack_from(view, ENVELOPE_BYTES)
     return [RecordAttributes(*each) for each in cbor2.loads(view[start : start + length])]
+
+
+def read_stamp(payload: Buffer) -> bytes:
+    """Return a batch entry's encoded stream IDs, or nothing if they are implicit."""
+    if not payload[1] & HAS_STAMP:
+        return b""
+    start = ENVELOPE_BYTES + _LENGTH.size
+    return bytes(payload[start : start + _LENGTH.unpack_from(payload, ENVELOPE_BYTES)[0]])
 
 
 def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:

@@ -1,8 +1,8 @@
 """Redis stream IDs of a topic's records, and their encoding in batch entries.
 
 An ID is one integer: milliseconds in the high 64 bits and a sequence number in the low 64. Once a Redis client has
-written to a topic, the leader stores a `Stamp` with every batch. A batch without one has implicit IDs, its log time
-and each record's offset, so other topics pay nothing.
+written to a topic, the leader stores a `Stamp` with every batch. A batch without one has implicit IDs: its
+log time and each record's offset, so other topics pay nothing.
 """
 
 from __future__ import annotations
@@ -45,6 +45,11 @@ class Trim(NamedTuple):
     """The most entries to remove, or 0 for no limit."""
     ref: int = 0
     """The treatment of groups' pending entries: 0 for KEEPREF, 1 for DELREF, 2 for ACKED."""
+
+    @property
+    def is_atomic(self) -> bool:
+        """Whether the trim can be applied with an append, in the same log entry."""
+        return self.min_id is None and not self.ref
 
 
 class Append(NamedTuple):

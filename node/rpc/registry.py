@@ -11,6 +11,7 @@ from node.rpc import (
     partition,
     queues,
     receive,
+    streams,
     topic_logs,
     transactions,
 )
@@ -51,6 +52,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     groups.WatchSeekRpc,
     groups.SeekStreamRpc,
     *kafka_groups.RPCS,
+    *streams.RPCS,
     transactions.BeginTransactionRpc,
     transactions.AddParticipantsRpc,
     transactions.EndTransactionRpc,

@@ -1,4 +1,4 @@
-"""RPCs on a topic partition as a Redis stream. Since feature level 6. They use CBOR, which can hold 128-bit IDs."""
+"""RPCs on a topic partition as a Redis stream. Since feature level 6. CBOR carries their 128-bit IDs."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from node.partition.actor import Partition
 from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published
 from node.partition.stream_ids import AppendRequest
 from node.partition.stream_reader import StreamInfo
+from node.partition.stream_scan import is_full_page
 from node.records.entries import Command
 from node.records.stream_ids import ID_MAX, Append, StreamEntry, Trim
 from node.rpc.base import BaseRpc, LocalReplicas, no_replica_error, post
@@ -116,7 +117,8 @@ class AppendRpc(StreamRpc[list[int]]):
         elif request in in_flight:
             in_flight[request].then(promise.complete_from)
         else:
-            in_flight[request] = outcomes = Promise()
+            outcomes: Promise[list[int]] = Promise()
+            in_flight[request] = outcomes
             outcomes.then(lambda _: in_flight.__delitem__(request))
             outcomes.then(promise.complete_from)
             self._publish(replicas, group, partition, outcomes)
@@ -138,7 +140,12 @@ class AppendRpc(StreamRpc[list[int]]):
         def on_published(done: Promise[Published]) -> None:
             if done.error is None and request.stamp is not None and not request.stamp.runs:
                 # The outcomes may depend on earlier proposals, so they hold only once those have committed.
-                partition.stream.propose([Command.STREAM_DELETE, []]).then(respond)
+                if partition.leader is None:
+                    outcomes.reject(partition.refusal())
+                    return
+                committed: Promise[Any] = Promise()
+                committed.then(respond)
+                partition.leader.proposals.add([Command.STREAM_DELETE, []], committed.complete)
             else:
                 respond(done)
 
@@ -213,14 +220,10 @@ class DeleteEntriesRpc(StreamRpc[int]):
 
 @dataclass(frozen=True, slots=True)
 class TrimStreamRpc(StreamRpc[int]):
-    """Trim, and return the number of removed entries."""
+    """Trim, and return the number of removed entries. A retry never removes more than the threshold allows."""
 
     KIND: ClassVar[int] = 219
     trim: Sequence[Any]
-
-    @property
-    def IDEMPOTENT(self) -> bool:  # type: ignore[override]  # noqa: N802
-        return not Trim(*self.trim).limit
 
     async def run(self, partition: Partition) -> int:
         trim = Trim(*self.trim)

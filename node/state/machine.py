@@ -21,6 +21,7 @@ from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.records.entries import (
     HAS_ATTRIBUTES,
+    HAS_STAMP,
     KIND_BATCH,
     KIND_COMMANDS,
     LEASE_POSITIONS,
@@ -29,7 +30,9 @@ from node.records.entries import (
     decode_commands,
     read_attributes,
     read_envelope,
+    read_stamp,
 )
+from node.records.stream_ids import Stamp
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
 from node.state.dedup import DedupTable
@@ -38,6 +41,7 @@ from node.state.handlers.table import apply_command
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
+from node.state.stream import StreamMarks, StreamState
 from node.state.subscriptions import NO_FILTER, TopicSubscription, restored_subscriptions
 from node.state.subscriptions import QUEUE_SUBSCRIPTION as QUEUE_SUBSCRIPTION
 from node.state.time_index import TimeIndex
@@ -70,6 +74,7 @@ class PartitionState:
         self.usage = QueueUsage()
         self.discards = DiscardCounts({})
         self.compaction = CompactionState()
+        self.stream_marks = StreamMarks()
         self.shared: dict[str, SharedSubscription] = {}
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
@@ -83,6 +88,10 @@ class PartitionState:
     def last_stable_offset(self) -> int:
         """The exclusive end of what readers may see. No open transaction has records below this offset."""
         return max(self.start_offset, self.transactions.last_stable_offset(self.next_offset))
+
+    @property
+    def stream(self) -> StreamState:
+        return StreamState(self)
 
     def apply(self, entry: Entry) -> list[Any]:
         """Apply a log entry. Return [(base offset, log time)] for a batch, or one result per command."""
@@ -210,6 +219,7 @@ class PartitionState:
                 if each.window.lost_several
             },
             "redrive": self.redrive.snapshot(),
+            "stream": self.stream_marks.snapshot(),
             "subscribed": {
                 name: self.topic_subscriptions[name].snapshot() for name in sorted(self.topic_subscriptions)
             },
@@ -254,6 +264,7 @@ class PartitionState:
         state.barrier_version = parts.get("heeded", 0)
         state.usage = QueueUsage.restored(parts.get("usage", ()))
         state.compaction = CompactionState.restored(parts.get("compacted", ()))
+        state.stream_marks = StreamMarks.restored(parts.get("stream", ()))
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
         for name, held in shared:
@@ -303,6 +314,8 @@ class PartitionState:
             self._trim_settled()
         elif envelope.flags & HAS_ATTRIBUTES:
             self._apply_attributes(log_time_ms, _with_offsets(header.base_offset, read_attributes(entry.payload)))
+        if envelope.flags & HAS_STAMP:
+            self.stream.add(Stamp.decode(read_stamp(entry.payload)), header.base_offset)
         return header.base_offset, log_time_ms
 
     def _apply_attributes(self, log_time_ms: int, attributes: Iterable[RecordAttributes]) -> None:

@@ -13,12 +13,14 @@ from typing import Any, Protocol
 from node.records.stream_ids import Stamp, Trim, implicit_id
 from node.state.compaction import CompactionState
 from node.state.forward_dedup import NODE_BITS
+from node.state.stream_idempotence import Idempotence
 from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
 from node.structures.ranges import Range, count, subtract
 
 BLOCK_ENTRIES = 100
 """An approximate trim stops at a multiple of this offset, like Redis with its default node size."""
+_NO_TOKENS = Idempotence().dump()
 
 
 @dataclass(slots=True)
@@ -32,20 +34,24 @@ class StreamMarks:
     """The number of entries ever added, as set by a client, minus the next offset."""
     requests: dict[int, Stamp] = field(default_factory=dict)
     """By node, the outcomes of its last stored request. A node has one request in flight per stream."""
+    idempotence: Idempotence = field(default_factory=Idempotence)
 
     def snapshot(self) -> list[Any]:
-        if self.last_id is None and not self.max_deleted_id:
+        tokens = self.idempotence.dump()
+        if self.last_id is None and not self.max_deleted_id and tokens == _NO_TOKENS:
             return []
         requests = [self.requests[node].encode() for node in sorted(self.requests)]
-        return [self.last_id, self.max_deleted_id, self.added_surplus, requests]
+        return [self.last_id, self.max_deleted_id, self.added_surplus, requests, tokens]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> StreamMarks:
         if not snapshot:
             return cls()
-        last_id, max_deleted_id, added_surplus, requests = snapshot
+        last_id, max_deleted_id, added_surplus, requests, tokens = snapshot
         by_node = {stamp.request[0] >> NODE_BITS: stamp for stamp in map(Stamp.decode, requests)}
-        return cls(last_id, max_deleted_id, added_surplus, by_node)
+        marks = cls(last_id, max_deleted_id, added_surplus, by_node)
+        marks.idempotence.load(tokens)
+        return marks
 
 
 class Log(Protocol):
@@ -53,6 +59,7 @@ class Log(Protocol):
 
     start_offset: int
     next_offset: int
+    log_time_ms: int
     stream_marks: StreamMarks
     time_index: TimeIndex
     compaction: CompactionState
@@ -82,6 +89,10 @@ class StreamState:
     @property
     def max_deleted_id(self) -> int:
         return self._log.stream_marks.max_deleted_id
+
+    @property
+    def idempotence(self) -> Idempotence:
+        return self._log.stream_marks.idempotence
 
     @property
     def entries_added(self) -> int:
@@ -120,6 +131,8 @@ class StreamState:
         marks.last_id = stamp.last_id
         if stamp.request:
             marks.requests[stamp.request[0] >> NODE_BITS] = Stamp(stamp.runs, stamp.request, stamp.skipped)
+        for producer, token, entry_id in stamp.tokens:
+            marks.idempotence.record(producer, token, entry_id, self._log.log_time_ms)
         for records, trim in stamp.trims:
             self._log.trim(self.trim_point(trim, None, self.count(base_offset + records, self._log.next_offset)))
 

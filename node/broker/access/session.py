@@ -16,6 +16,7 @@ from node.broker.access.messages import SessionConsumerService, SessionPublisher
 from node.broker.access.namespace import Namespace
 from node.broker.access.pubsub import SessionPubSub
 from node.broker.access.services import Services
+from node.broker.access.streams import SessionStreams
 from node.broker.access.topic_logs import SessionLogs
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
 from node.broker.access.topology import SessionTopology
@@ -51,6 +52,7 @@ class BrokerSession:
         self.pubsub = SessionPubSub(broker, guard)
         self.reader = SessionReader(broker, guard)
         self.logs = SessionLogs(broker, guard)
+        self.streams = SessionStreams(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)
         self.receiver = SessionReceiver(broker, guard)
         self.offsets = SessionOffsets(broker, guard)

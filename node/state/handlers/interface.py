@@ -10,6 +10,7 @@ from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
 from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
+from node.state.stream import StreamState
 from node.state.subscriptions import TopicSubscription
 from node.state.transactions import Transactions
 
@@ -32,6 +33,8 @@ class State(Protocol):
 
     @property
     def last_stable_offset(self) -> int: ...
+    @property
+    def stream(self) -> StreamState: ...
     def backlog_records(self) -> int: ...
     def surplus_records(self, records: int | None, size_bytes: int | None) -> int: ...
     def collect_dead_letters(self, subscription: str, log_time_ms: int, error: str = "") -> None: ...

@@ -14,6 +14,7 @@ from node.state.handlers import (
     queues,
     redrive,
     retention,
+    streams,
     subscriptions,
     usage,
 )
@@ -60,6 +61,9 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.TRIM_DEAD_LETTERS: retention.trim_dead_letters,
     Command.COMPACT: retention.compact,
     Command.COMPACTED: retention.compacted,
+    Command.STREAM_DELETE: streams.delete,
+    Command.STREAM_TRIM: streams.trim,
+    Command.STREAM_SET_ID: streams.set_id,
     Command.SUBSCRIBE: subscriptions.subscribe,
     Command.CREATE_SUBSCRIPTION: subscriptions.create,
     Command.DELETE_SUBSCRIPTION: subscriptions.delete,
