@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from hashlib import sha1
 
 from gateways.redis.arguments import integer
@@ -60,10 +61,10 @@ def load(source: bytes) -> bytes:
     return digest
 
 
-def flush(request: Request) -> Reply:
+def flush(error: str, request: Request) -> Reply:
     """The supported scripts are always loaded, and there are no functions."""
     if [option.upper() for option in request.args[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
-        raise RedisError(f"ERR {request.args[0].upper().decode()} FLUSH only support SYNC|ASYNC option")
+        raise RedisError(error)
     return OK
 
 
@@ -87,6 +88,6 @@ HANDLERS: Handlers = {
     "EVALSHA": Command(evalsha, -3),
     "SCRIPT LOAD": Command(lambda request: load(request.args[2]), 3),
     "SCRIPT EXISTS": Command(lambda request: [int(each.lower() in SCRIPTS) for each in request.args[2:]], -3),
-    "SCRIPT FLUSH": Command(flush, -2),
-    "FUNCTION FLUSH": Command(flush, -2),
+    "SCRIPT FLUSH": Command(partial(flush, "ERR SCRIPT FLUSH only support SYNC|ASYNC option"), -2),
+    "FUNCTION FLUSH": Command(partial(flush, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"), -2),
 }

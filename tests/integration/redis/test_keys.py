@@ -1,19 +1,11 @@
 """Strings, expiry, locks and the commands on keys of any type."""
 
-import time
-
 import pytest
-import redis
 from redis.exceptions import LockNotOwnedError, NoScriptError, ResponseError
 
+from tests.integration.amqp.broker import wait_until
+
 KEYS = [b"", b".", b"plait.subscriptions", b"\x00\xff\x1f", b"a%db3", b"100%", "é".encode(), b"a b\r\n"]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def test_set_conditions_and_previous_value(client, key):
@@ -91,6 +83,50 @@ def test_other_scripts_are_refused(client):
         client.evalsha("0" * 40, 0)
 
 
+def test_flush_spares_topics_of_other_protocols(broker, key):
+    with broker.client(db=5) as client, broker.native() as native:
+        native.create_topic(f"{key}%db5")
+        client.xadd("stream", {"a": "b"})
+        client.set("string", "a")
+        assert client.dbsize() == 3
+        with pytest.raises(ResponseError, match="another protocol"):
+            client.set(key, "a")
+        client.flushdb()
+        assert (client.keys(), client.type(key)) == ([key.encode()], b"stream")
+        assert client.delete(key) == 1
+
+
+def test_queues_and_partitioned_topics_are_not_keys(broker, client, key):
+    with broker.native() as native:
+        native.create_queue(key)
+        native.create_topic(f"{key}-wide", partitions=2)
+    assert (client.keys(f"{key}*"), client.delete(key, f"{key}-wide"), client.expire(key, 0)) == ([], 0, False)
+    with pytest.raises(ResponseError, match=r"WRONGTYPE.* a queue"):
+        client.set(key, "a")
+    with pytest.raises(ResponseError, match=r"WRONGTYPE.* 2 partitions"):
+        client.xadd(f"{key}-wide", {"a": "b"})
+
+
+def test_set_replaces_a_stream(client, key):
+    client.xadd(key, {"a": "b"})
+    with pytest.raises(ResponseError, match="WRONGTYPE"):
+        client.get(key)
+    assert client.set(key, "a", nx=True) is None
+    assert client.set(key, "a", xx=True)
+    with pytest.raises(ResponseError, match="WRONGTYPE"):
+        client.xadd(key, {"a": "b"})
+
+
+def test_expired_stream_is_deleted(broker, client, key):
+    client.xadd(key, {"a": "b"}, id="5-0")
+    assert client.expire(key, 0)
+    assert client.xadd(key, {"a": "b"}, id="1-0") == b"1-0"
+    assert client.ttl(key) == -1
+    assert client.pexpire(key, 20)
+    with broker.native() as native:
+        wait_until(lambda: key not in [topic.name for topic in native.topics()])
+
+
 @pytest.mark.verify
 def test_strings_survive_the_loss_of_each_node(cluster):
     for number, victim in enumerate(cluster.nodes):
@@ -100,4 +136,4 @@ def test_strings_survive_the_loss_of_each_node(cluster):
         assert writer.set(f"after-{number}", "b", nx=True)
         assert reader.mget(f"before-{number}", f"after-{number}") == [b"a", b"b"]
         victim.start()
-    assert [redis.Redis.from_url(node.redis_url).dbsize() for node in cluster.nodes] == [6, 6, 6]
+    assert [node.client().dbsize() for node in cluster.nodes] == [6, 6, 6]
