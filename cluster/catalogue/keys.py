@@ -8,11 +8,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Sequence
 from math import inf
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from msgspec import msgpack
 
 from cluster.catalogue.topics import Topics
 from cluster.model.key_commands import ChangeKeys
 from plait.wire.errors import BadRequest, LimitReached, NotFound, OutcomeUnknown, WrongKind
+from plait.wire.names import ESCAPE
 
 VALUE_BYTES_MAX = 256 * 1_024
 STRINGS_BYTES_MAX = 32 * 1_048_576
@@ -21,8 +24,6 @@ OUTCOMES_BYTES_MAX = 4 * 1_048_576
 """Maximum size of the outcomes that are kept for repeated requests, with ENTRY_BYTES each."""
 ENTRY_BYTES = 256
 DEADLINE_MS_MAX = 2**63 - 1
-NO_KEYS: Sequence[Any] = ({}, {}, [], {})
-"""The snapshot of an unused table."""
 
 
 class KeyOutcome(NamedTuple):
@@ -36,7 +37,7 @@ class Keys:
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
-        self.restore(*NO_KEYS)
+        self.restore(b"")
 
     def __bool__(self) -> bool:
         return bool(self._outcomes)  # the latest one is always kept
@@ -67,12 +68,11 @@ class Keys:
         if command.action == "set":
             self._check_room(matched, command.value)
         for name in matched:
-            if command.action != "expire":
-                self.remove(name)
             if command.action == "set":
-                self.strings[name] = command.value
-                self._strings_bytes += _size_bytes(name, command.value)
-            if command.action != "delete":
+                self._put(name, command.value, deadlines[name])
+            elif command.action == "delete":
+                self.remove(name)
+            else:
                 self._set_deadline(name, deadlines[name])
         self._remember(request, KeyOutcome(len(matched), previous))
         return True
@@ -87,6 +87,26 @@ class Keys:
         self.deadlines.pop(name, None)
         if name in self.strings:
             self._strings_bytes -= _size_bytes(name, self.strings.pop(name))
+
+    def follow_namespace(self, namespace: str, is_registered: bool) -> None:
+        """Rename the strings that a namespace's registration or deletion would hide.
+
+        All strings are in the default namespace, where names with a registered prefix are escaped.
+        """
+        names = [name for name in self.strings if name.lstrip(ESCAPE).startswith(f"{namespace}.")]
+        moved = [(name, self.strings[name], self.deadlines.get(name, inf)) for name in names]
+        for name in names:
+            self.remove(name)
+        for name, value, deadline in moved:
+            renamed = ESCAPE + name if is_registered else name.removeprefix(ESCAPE)
+            if self._topics.get(renamed) is None:
+                self._put(renamed, value, deadline)
+
+    def _put(self, name: str, value: bytes, deadline: float) -> None:
+        self.remove(name)
+        self.strings[name] = value
+        self._strings_bytes += _size_bytes(name, value)
+        self._set_deadline(name, deadline)
 
     def _value(self, name: str, now_ms: int) -> bytes | None:
         return None if self.is_expired(name, now_ms) else self.strings.get(name)
@@ -143,22 +163,20 @@ class Keys:
             self._outcomes_bytes -= _size_bytes("", oldest.previous)
             self._forgotten[node] = max(position, self._forgotten.get(node, []))
 
-    def to_snapshot(self) -> list[Any]:
-        outcomes = [[*request, *outcome] for request, outcome in self._outcomes.items()]
-        return [self.strings, self.deadlines, outcomes, self._forgotten]
+    def to_snapshot(self) -> bytes:
+        """Encode the table in insertion order. Canonical CBOR would block the event loop for much longer."""
+        outcomes = [(*request, *outcome) for request, outcome in self._outcomes.items()]
+        return msgpack.encode([self.strings, self.deadlines, outcomes, self._forgotten])
 
-    def restore(
-        self,
-        strings: dict[str, bytes],
-        deadlines: dict[str, int],
-        outcomes: list[list[Any]],
-        forgotten: dict[int, list[int]],
-    ) -> None:
-        self.strings = dict(strings)
-        self.deadlines = dict(deadlines)
+    def restore(self, snapshot: bytes) -> None:
+        """Restore the result of `to_snapshot`, or clear the table if that is empty."""
+        strings, deadlines, outcomes, forgotten = msgpack.decode(snapshot) if snapshot else ({}, {}, [], {})
+        self.strings: dict[str, bytes] = strings
+        self.deadlines: dict[str, int] = deadlines
         """When strings and topics expire, in milliseconds since the epoch."""
         self._outcomes = OrderedDict((tuple(row[:3]), KeyOutcome(*row[3:])) for row in outcomes)
-        self._forgotten = dict(forgotten)  # by node: the highest [incarnation, number] of a dropped outcome
+        self._forgotten: dict[int, list[int]] = forgotten
+        """By node, the highest [incarnation, number] whose outcome was dropped."""
         self._strings_bytes = sum(map(_size_bytes, strings, strings.values()))
         self._outcomes_bytes = sum(_size_bytes("", each.previous) for each in self._outcomes.values())
 

@@ -14,7 +14,7 @@ import cbor2
 from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
-from cluster.catalogue.keys import NO_KEYS, Keys
+from cluster.catalogue.keys import Keys
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.account_commands import AccountCommand
@@ -37,7 +37,12 @@ from cluster.model.commands import (
     decode_command,
     feature_of,
 )
-from cluster.model.definition_commands import ChangeClusterSettings, Definition
+from cluster.model.definition_commands import (
+    ChangeClusterSettings,
+    CreateVirtualHost,
+    Definition,
+    DeleteVirtualHost,
+)
 from cluster.model.features import ACCOUNTING_FEATURE, ACTIVATION_FEATURE, FIRST_FEATURE, check_features
 from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand
 from cluster.model.nodes import Node, Nodes
@@ -440,6 +445,11 @@ class Catalogue:
             changed = self.shared_settings.change(command.values, command.reset)
         elif isinstance(command, AccountCommand):
             changed = self.accounts.apply(command)
+        elif isinstance(command, CreateVirtualHost | DeleteVirtualHost):
+            deleted = self.definitions.hosts.get(command.name)
+            if changed := self.definitions.apply(command):
+                host = deleted or self.definitions.hosts.find(command.name)
+                self.keys.follow_namespace(host.namespace, is_registered=deleted is None)
         else:
             changed = self.definitions.apply(command)
         if changed:
@@ -562,7 +572,7 @@ class Catalogue:
         self.accounts.decoy_key = sections[0].get("authentication", b"") if sections else b""
         self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
-        self.keys.restore(*(sections[0].get("keys", NO_KEYS) if sections else NO_KEYS))
+        self.keys.restore(sections[0].get("keys", b"") if sections else b"")
 
 
 def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:

@@ -1,9 +1,10 @@
 """Strings, expiry, locks and the commands on keys of any type."""
 
 import pytest
-from redis.exceptions import LockNotOwnedError, NoScriptError, ResponseError
+from redis.exceptions import LockNotOwnedError, NoPermissionError, NoScriptError, ResponseError
 
 from tests.integration.amqp.broker import wait_until
+from tests.integration.redis.broker import running_broker
 
 KEYS = [b"", b".", b"plait.subscriptions", b"\x00\xff\x1f", b"a%db3", b"100%", "é".encode(), b"a b\r\n"]
 
@@ -85,7 +86,7 @@ def test_other_scripts_are_refused(client):
 
 def test_flush_spares_topics_of_other_protocols(broker, key):
     with broker.client(db=5) as client, broker.native() as native:
-        native.create_topic(f"{key}%db5")
+        native.topic(f"{key}%db5")
         client.xadd("stream", {"a": "b"})
         client.set("string", "a")
         assert client.dbsize() == 3
@@ -98,8 +99,8 @@ def test_flush_spares_topics_of_other_protocols(broker, key):
 
 def test_queues_and_partitioned_topics_are_not_keys(broker, client, key):
     with broker.native() as native:
-        native.create_queue(key)
-        native.create_topic(f"{key}-wide", partitions=2)
+        native.queue(key)
+        native.topic(f"{key}-wide", partitions=2)
     assert (client.keys(f"{key}*"), client.delete(key, f"{key}-wide"), client.expire(key, 0)) == ([], 0, False)
     with pytest.raises(ResponseError, match=r"WRONGTYPE.* a queue"):
         client.set(key, "a")
@@ -124,7 +125,37 @@ def test_expired_stream_is_deleted(broker, client, key):
     assert client.ttl(key) == -1
     assert client.pexpire(key, 20)
     with broker.native() as native:
-        wait_until(lambda: key not in [topic.name for topic in native.topics()])
+        wait_until(lambda: key not in [topic.name for topic in native.list()])
+
+
+def test_permissions(tmp_path):
+    (tmp_path / "password").write_text("admin-password")
+    with running_broker(tmp_path, "--admin-password-file", str(tmp_path / "password")) as broker:
+        with broker.native(user="admin", password="admin-password") as native:
+            native.create_user("app", "app-password")
+            native.grant("app", read=["own*", "readable"], write=["own*", "writable"])
+            native.topic("own-stream")
+        admin = broker.client(username="admin", password="admin-password")
+        app = broker.client(username="app", password="app-password")
+        for key in ("own", "readable", "writable", "secret"):
+            admin.set(key, "a")
+        for command in (
+            "GET secret",
+            "EXISTS missing",
+            "GET writable",
+            "GETDEL writable",
+            "SET writable b GET",
+            "SET readable b",
+            "EXPIRE readable 0",
+            "EXPIRE own-stream 0",
+            "DEL own own-stream",
+            "FLUSHALL",
+        ):
+            with pytest.raises(NoPermissionError):
+                app.execute_command(*command.split())
+        assert sorted(app.keys()) == [b"own", b"own-stream", b"readable", b"writable"]
+        assert app.set("writable", "b")
+        assert (app.get("readable"), app.delete("own")) == (b"a", 1)
 
 
 @pytest.mark.verify

@@ -8,6 +8,7 @@ import pytest
 
 from cluster.catalogue import keys
 from cluster.model.commands import CreateTopic, DeleteTopic, encode_command
+from cluster.model.definition_commands import CreateVirtualHost, DeleteVirtualHost
 from cluster.model.key_commands import ChangeKeys, ExpireKeys
 from plait.wire.errors import LimitReached, NotFound, OutcomeUnknown, Unavailable, WrongKind
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
@@ -69,6 +70,16 @@ def test_expired_topic_cannot_be_revived_by_a_slow_clock():
     harness.value(CreateTopic("topic", "a", {}, 100))
     harness.refused(change("expire", "a", topic_id=topic_id), NotFound)
     assert harness.catalogue.keys.deadlines == {}
+
+
+def test_strings_stay_in_the_default_namespace():
+    harness, strings = modern(), {"shop.a": b"1", "/shop.a": b"2", "shopping": b"3"}
+    for name, value in strings.items():
+        harness.value(change("set", name, value=value))
+    harness.value(CreateVirtualHost("shop", "shop", 10))
+    assert harness.restored().keys.strings == {"/shop.a": b"1", "//shop.a": b"2", "shopping": b"3"}
+    harness.value(DeleteVirtualHost("shop", 10))
+    assert harness.catalogue.keys.strings == strings
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -3,7 +3,20 @@ import random
 from cluster.model.names import check_topic_name
 from gateways.redis.key_names import key_of, name_of
 
-PIECES = [b"a", b".", b"plait.", b"%", b"%db", b"0", b"41", b"\0", b"\x1f", b"\xc3", b"\xa9", b"@" + b"0" * 16 + b":1"]
+PIECES = [
+    b"a",
+    b".",
+    b"plait.",
+    b"%",
+    b"%db",
+    b"0",
+    b"41",
+    b"\0",
+    b"\x1f",
+    b"\xc3",
+    b"\xa9",
+    b"@" + b"0" * 16 + b":1",
+]
 
 
 def test_every_key_has_its_own_valid_name():
