@@ -1,5 +1,8 @@
 """Strings, expiry, locks and the commands on keys of any type."""
 
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
 import pytest
 from redis.exceptions import LockNotOwnedError, NoPermissionError, NoScriptError, ResponseError
 
@@ -168,3 +171,33 @@ def test_strings_survive_the_loss_of_each_node(cluster):
         assert reader.mget(f"before-{number}", f"after-{number}") == [b"a", b"b"]
         victim.start()
     assert [node.client().dbsize() for node in cluster.nodes] == [6, 6, 6]
+
+
+@pytest.mark.verify
+def test_changes_in_flight_during_a_failover_are_applied_once(cluster):
+    def extend(lock):
+        while not stop.is_set():
+            lock.extend(1)
+            extensions.append(lock)
+
+    for number, victim in enumerate(cluster.nodes):
+        client = next(node for node in cluster.nodes if node is not victim).client()
+        lock, stop, extensions = client.lock(f"lock-{number}", timeout=600, thread_local=False), Event(), []
+        assert lock.acquire(blocking=False)
+        deadline_ms = client.pexpiretime(lock.name)
+        client.xadd("expiring", {"a": "b"})
+        client.pexpire("expiring", 300)
+        with ThreadPoolExecutor(8) as pool:
+            running = [pool.submit(extend, lock) for _ in range(8)]
+            try:
+                wait_until(lambda: len(extensions) > 20)  # noqa: B023
+                victim.kill()
+                target = len(extensions) + 20
+                wait_until(lambda: len(extensions) > target)  # noqa: B023
+            finally:
+                stop.set()
+        assert [each.exception() for each in running] == [None] * 8
+        assert client.pexpiretime(lock.name) == deadline_ms + 1_000 * len(extensions)
+        victim.start()
+        with victim.native() as native:
+            wait_until(lambda: not native.list())
