@@ -133,7 +133,8 @@ class Keys:
     def _new_deadline(self, command: ChangeKeys, name: str, now_ms: int) -> float:
         current = self._deadline(name, now_ms)
         start = {"never": inf, "keep": current, "at": 0, "after": now_ms, "extend": current}[command.deadline]
-        return start + command.deadline_ms
+        deadline = start + command.deadline_ms
+        return current if command.deadline == "extend" and deadline <= now_ms else deadline
 
     def _matches(self, command: ChangeKeys, name: str, deadline: float, now_ms: int) -> bool:
         value, current = self._value(name, now_ms), self._deadline(name, now_ms)

@@ -16,7 +16,7 @@ class ChangeKeys:
     value: bytes = b""
     deadline: str = "never"
     """How the new deadline is found: "never", "keep", "at" `deadline_ms`, `deadline_ms` "after" now, or "extend"
-    the current one by `deadline_ms`.
+    the current one by `deadline_ms`, unless that would expire the key.
     """
     deadline_ms: int = 0
     conditions: list[str] = field(default_factory=list, hash=False)

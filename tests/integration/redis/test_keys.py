@@ -71,6 +71,7 @@ def test_lock(client, key):
     assert lock.acquire(blocking=False)
     assert not rival.acquire(blocking=False)
     lock.extend(100)
+    lock.extend(-1000)
     assert client.ttl(key) > 100
     lock.reacquire()
     assert client.ttl(key) <= 100
