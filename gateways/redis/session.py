@@ -127,6 +127,8 @@ class Session:
         """The command that may start while the running ones have no reply."""
         self._held_bytes = 0
         """The size of the waiting and the running commands."""
+        self.deferred = bytearray()
+        """Pushes that follow the next reply."""
         self._protocol_error: RedisError | None = None
         """Sent after the replies to the commands before it."""
         self._states: dict[object, Any] = {}
@@ -179,6 +181,9 @@ class Session:
                         self.replies_to_drop -= 1
                     else:
                         self.write_buffer.append((output,))
+                    if self.deferred:
+                        self.write_buffer.append((bytes(self.deferred),))
+                        self.deferred.clear()
                 if not waiting or self._finishing or self.write_buffer.full or not self._start_next():
                     break
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
@@ -271,8 +276,10 @@ class Session:
                 state.close()
 
     def push(self, reply: Reply) -> None:
-        """Send a reply now, ahead of those of running commands. The caller must bound the write buffer."""
-        if not self.closing:
+        """Send a reply after that of the running command, unless it blocks. The caller must bound the output."""
+        if self._running and not self.blocked:
+            self.deferred += encode(reply, self.protocol)
+        elif not self.closing:
             self.write_buffer.append((encode(reply, self.protocol),))
 
     def throttle(self, throttle_ms: int) -> None:

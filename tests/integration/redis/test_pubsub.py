@@ -1,5 +1,6 @@
 """Pub/sub, with redis-py."""
 
+import socket
 import time
 from contextlib import ExitStack
 
@@ -40,6 +41,14 @@ def test_channels_patterns_and_shard_channels(broker, client, key, protocol):
         assert event(subscriber) == ("unsubscribe", channel, 1)
         assert client.publish(channel, "x") == 1
     wait_until(lambda: client.publish(channel, "x") + client.spublish(channel, "x") == 0)
+
+
+def test_own_message_follows_the_reply(broker, key):
+    with socket.create_connection(("127.0.0.1", broker.redis_port), 30) as connection:
+        commands = ["HELLO 3", f"SUBSCRIBE {key}", "MULTI", f"PUBLISH {key} own", "EXEC", "QUIT", ""]
+        connection.sendall("\r\n".join(commands).encode())
+        words = b"".join(iter(lambda: connection.recv(65536), b"")).decode().split()
+    assert " ".join(words).endswith(f"+QUEUED *1 :1 >3 $7 message ${len(key)} {key} $3 own +OK")
 
 
 def test_refused_subscribe_subscribes_to_nothing(client, key):
