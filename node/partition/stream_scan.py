@@ -133,6 +133,8 @@ class StreamScan:
             if entry is None:
                 continue
             low, high = max(low, entry.base_offset), min(high, entry.base_offset + entry.record_count - 1)
+            if self._stream.count(low, high + 1) <= high - low:  # some were removed during the read
+                continue
             entries = await self._entries(entry, low, high)
             size_bytes += _size_bytes(entries)
             found += reversed(entries) if reverse else entries
@@ -143,11 +145,11 @@ class StreamScan:
 
     async def _entries(self, entry: Entry, first: int, last: int) -> list[StreamEntry]:
         batch = self._decoded
-        if batch is None or batch.first != entry.base_offset or batch.run(first, first) is None:
+        if batch is None or batch.first != entry.base_offset:
             batch = self._decoded = await self._decode(entry)
         run = batch.run(first, last)
-        if run is None:  # removed while it was being read
-            return []
+        if run is None or run.last_offset != last:
+            raise StorageDamaged(f"records at offsets {first} to {last} are missing from disk; nothing was read")
         return [
             StreamEntry(entry_id, record.offset, record.key, record.value, record.packed_headers)
             for entry_id, record in zip(BatchIds(entry).between(first, last), iterate_run(run), strict=False)
