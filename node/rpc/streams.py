@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Generic, NamedTuple, Self, TypeVar
 
 import cbor2
@@ -170,14 +171,14 @@ class ReadStreamRpc(StreamRpc[Page]):
         return self.max_wait_ms
 
     async def run(self, partition: Partition) -> Page:
-        state, deadline = partition.state, trio.current_time() + self.max_wait_ms / 1_000
-        while True:
-            end = state.last_stable_offset
-            entries = await partition.stream.read(self.first_id, self.last_id, self.count, self.reverse)
-            left_s = deadline - trio.current_time()
-            if entries or left_s <= 0:
-                return Page(entries, 0 < len(entries) < self.count and is_full_page(entries))
-            await partition.stream.wait(end, left_s * 1_000)
+        read = partial(partition.stream.read, self.first_id, self.last_id, self.count, self.reverse)
+        end, entries = partition.state.last_stable_offset, await read()
+        if not entries and self.max_wait_ms:
+            with trio.move_on_after(self.max_wait_ms / 1_000):
+                while not entries:
+                    await partition.stream.wait(end, self.max_wait_ms)
+                    end, entries = partition.state.last_stable_offset, await read()
+        return Page(entries, len(entries) < self.count and is_full_page(entries))
 
     @staticmethod
     def decode_result(plain: Any) -> Page:
