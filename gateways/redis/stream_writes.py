@@ -11,7 +11,7 @@ from msgspec import msgpack
 from gateways.redis.arguments import integer
 from gateways.redis.entry import to_record
 from gateways.redis.errors import SYNTAX, RedisError, wrong_arity
-from gateways.redis.keys import Keys
+from gateways.redis.keys import Keys, type_of
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request, Session
 from gateways.redis.stream_ids import INVALID_ID, format_id, parse_id
@@ -37,12 +37,13 @@ class Adder:
         self._session = session
         self._keys = Keys(session)
         self._last_retry: Promise[Reply] | None = None
+        self._known: tuple[tuple[bytes, int, object], str] | None = None
 
     def add(self, key: bytes, append: Append, create: bool) -> Reply:
         """Return a Promise if later commands may start at once, and otherwise a coroutine."""
-        stream, trim = self._keys.cached(key), append.trim
+        name, trim = self._stream_name(key), append.trim
         is_retrying = self._last_retry is not None and not self._last_retry.done
-        if stream is None or is_retrying or (trim is not None and not trim.is_atomic):
+        if name is None or is_retrying or (trim is not None and not trim.is_atomic):
             return self._resolve_and_add(key, append, create, self._last_retry)
         reply: Promise[Reply] = Promise()
 
@@ -56,8 +57,21 @@ class Adder:
             else:
                 reply.reject(added.error)
 
-        self._session.broker.streams.append(stream.name, append).then(on_added)
+        self._session.broker.streams.append(name, append).then(on_added)
         return reply
+
+    def _stream_name(self, key: bytes) -> str | None:
+        """Look up a key on this node. The last result holds until the catalogue changes, unless it has a TTL."""
+        session = self._session
+        version = key, session.database, session.node.keys.changed
+        if self._known is not None and self._known[0] == version:
+            return self._known[1]
+        name, state = self._keys.name(key), self._keys.peek(key)
+        if state is None or type_of(state) != "stream":
+            return None
+        if state.deadline_ms is None:
+            self._known = version, name
+        return name
 
     async def _retry(
         self, reply: Promise[Reply], key: bytes, append: Append, create: bool, previous: Promise[Reply] | None

@@ -43,6 +43,13 @@ def test_deletes_and_trims_keep_the_length_exact(client, key):
     assert client.xlen(key) == 1
 
 
+def test_add_recreates_a_deleted_or_expired_key(client, key):
+    for remove in (client.delete, lambda key: client.pexpireat(key, 1)):
+        assert add(client, key, [7]) + add(client, key, [8, 9]) == [b"7-0", b"8-0", b"9-0"]
+        remove(key)
+    assert add(client, key, [1, 2]) == [b"1-0", b"2-0"]
+
+
 def test_ranges_span_pages(client, key):
     add(client, key, range(1, 2_101))
     expected = [f"{number}-0" for number in range(1, 2_101)]
