@@ -47,6 +47,18 @@ class SortedInts:
                     return
                 yield each
 
+    @property
+    def last(self) -> int | None:
+        """The largest integer, or None if the set is empty."""
+        return self._blocks[-1][-1] if self._blocks else None
+
+    def between(self, low: int, high: int) -> Iterator[int]:
+        """Iterate in order from `low` to `high`, inclusive. The set must not change during iteration."""
+        for block in islice(self._blocks, max(0, bisect_right(self._starts, low) - 1), None):
+            yield from block[bisect_left(block, low) : bisect_right(block, high)]
+            if block[-1] >= high:
+                return
+
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
         return [self._blocks, self._starts]

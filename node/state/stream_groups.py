@@ -1,0 +1,97 @@
+"""The replicated consumer groups of a stream. node/state/handlers/stream_groups.py has their commands."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from node.state.pending_entries import PendingEntries, PendingEntry
+from node.state.request_results import RequestResults
+from replication.machine.interface import Steps
+from replication.machine.snapshot_rows import CHUNK_ROWS, unpack_rows
+
+GROUPS_MAX = 1_000
+"""Maximum groups of one stream."""
+CONSUMERS_MAX = 10_000
+"""Maximum consumers of one group."""
+PENDING_MAX = 1_000_000
+"""Maximum pending entries of one group."""
+NAME_BYTES_MAX = 512
+"""Maximum length of a group or consumer name."""
+COMMAND_ENTRIES_MAX = 10_000
+"""Maximum entries that one command delivers, claims or removes."""
+
+
+@dataclass(slots=True)
+class StreamConsumer:
+    seen_ms: int
+    """The log time of the last read or claim that was replicated."""
+    active_ms: int = -1
+    """The log time at which the consumer last received a pending entry."""
+    polled_ms: int = field(default=0, compare=False)
+    """The time of the last empty read. Only the leader knows it, so that polling writes nothing to the log."""
+
+
+@dataclass(slots=True)
+class StreamGroup:
+    last_id: int
+    """The cursor: entries with higher IDs have not been delivered."""
+    entries_read: int | None
+    """The cursor's position among all entries ever added, or None if it is unknown."""
+    consumers: dict[bytes, StreamConsumer] = field(default_factory=dict)
+    pending: PendingEntries = field(default_factory=PendingEntries)
+
+
+class StreamGroups:
+    def __init__(self) -> None:
+        self.groups: dict[bytes, StreamGroup] = {}
+        self.results = RequestResults()
+        self.version = 0
+        """Counts the commands after which a blocked read must look again, although no entry was added."""
+
+    def is_referenced(self, entry_id: int) -> bool:
+        """Return whether some group has not read an entry yet, or has it pending."""
+        return any(entry_id > group.last_id or entry_id in group.pending for group in self.groups.values())
+
+    def drop_references(self, entry_id: int) -> None:
+        for group in self.groups.values():
+            group.pending.remove(entry_id)
+
+    def ack(self, group: bytes, entry_id: int) -> bool:
+        return group in self.groups and self.groups[group].pending.remove(entry_id)
+
+    def snapshot(self) -> Steps[list[Any]]:
+        """Encode the groups as they are now. The result is empty if the stream never had a group command."""
+        groups = [
+            (
+                [name, group.last_id, group.entries_read],
+                sorted([consumer, each.seen_ms, each.active_ms] for consumer, each in group.consumers.items()),
+                group.pending.snapshot(),
+            )
+            for name, group in sorted(self.groups.items())
+        ]
+        return _encode(self.version, self.results.snapshot(), groups)
+
+    @classmethod
+    def restored(cls, snapshot: Sequence[Any]) -> Steps[StreamGroups]:
+        state = cls()
+        state.version, results, groups = snapshot or (0, [], [])
+        state.results = RequestResults.restored(results)
+        for name, last_id, entries_read, consumers, pending in groups:
+            group = state.groups[name] = StreamGroup(last_id, entries_read)
+            group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
+            for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
+                group.pending.put(entry_id, PendingEntry(*entry))
+                if not number % CHUNK_ROWS:
+                    yield
+        return state
+
+
+def _encode(
+    version: int, results: list[Any], groups: Sequence[tuple[list[Any], list[Any], Steps[list[Any]]]]
+) -> Steps[list[Any]]:
+    encoded = []
+    for head, consumers, pending in groups:
+        encoded.append([*head, consumers, (yield from pending)])
+    return [version, results, encoded] if results else []
