@@ -1,5 +1,94 @@
-"""XGROUP and XREADGROUP."""
+"""XGROUP."""
 
-from gateways.redis.table import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from gateways.redis.arguments import integer
+from gateways.redis.errors import RedisError, text
+from gateways.redis.group_access import GroupAccess
+from gateways.redis.keys import Keys
+from gateways.redis.replies import OK, Reply
+from gateways.redis.session import Request
+from gateways.redis.stream_ids import parse_id, parse_range_start
+from gateways.redis.table import Command, Handlers
+from node.broker.stream_groups import StreamGroupHandle
+
+NO_KEY = (
+    "ERR The XGROUP subcommand requires the key to exist. "
+    "Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically."
+)
+
+
+async def create(request: Request) -> Reply:
+    args = request.args
+    make_stream, entries_read = _options(args, allows_make_stream=True)
+    try:
+        _check_length(args, 5, 6, 7, 8)
+        last_id = None if args[4] == b"$" else parse_id(args[4])
+    except RedisError:
+        if await Keys(request.session).find(args[2]) is None and not make_stream:
+            raise RedisError(NO_KEY) from None
+        raise
+    if not await _access(request).run(lambda group: group.create(last_id, entries_read), create=make_stream):
+        raise RedisError("BUSYGROUP Consumer Group name already exists")
+    return OK
+
+
+async def set_id(request: Request) -> Reply:
+    args, access = request.args, _access(request)
+    _, entries_read = _options(args, allows_make_stream=False)
+    async with access.parsing():
+        _check_length(args, 5, 7)
+        parse = parse_range_start if args[4] in (b"-", b"+") else parse_id
+        last_id = None if args[4] == b"$" else parse(args[4])
+    await access.run(lambda group: group.set_id(last_id, entries_read))
+    return OK
+
+
+async def destroy(request: Request) -> Reply:
+    return int(await _access(request).run(StreamGroupHandle.destroy))
+
+
+async def create_consumer(request: Request) -> Reply:
+    return int(await _access(request).run(lambda group: group.create_consumer(request.args[4])))
+
+
+async def delete_consumer(request: Request) -> Reply:
+    return await _access(request).run(lambda group: group.delete_consumer(request.args[4]))
+
+
+def _access(request: Request) -> GroupAccess:
+    key, name = request.args[2:4]
+    no_group = f"NOGROUP No such consumer group '{text(name)}' for key name '{text(key)}'"
+    return GroupAccess(request, key, name, NO_KEY, no_group)
+
+
+def _options(args: list[bytes], allows_make_stream: bool) -> tuple[bool, int | None]:
+    """Return MKSTREAM and ENTRIESREAD."""
+    make_stream, entries_read, rest = False, -1, iter(args[5:])
+    for option in map(bytes.upper, rest):
+        if option == b"MKSTREAM" and allows_make_stream:
+            make_stream = True
+        elif option == b"ENTRIESREAD" and (value := next(rest, None)) is not None:
+            if (entries_read := integer(value)) < -1:
+                raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
+        else:
+            raise _syntax_error(args)
+    return make_stream, None if entries_read < 0 else entries_read
+
+
+def _check_length(args: list[bytes], *allowed: int) -> None:
+    if len(args) not in allowed:
+        raise _syntax_error(args)
+
+
+def _syntax_error(args: list[bytes]) -> RedisError:
+    return RedisError(f"ERR unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XGROUP HELP.")
+
+
+HANDLERS: Handlers = {
+    "XGROUP CREATE": Command(create, -5),
+    "XGROUP SETID": Command(set_id, -5),
+    "XGROUP DESTROY": Command(destroy, 4),
+    "XGROUP CREATECONSUMER": Command(create_consumer, 5),
+    "XGROUP DELCONSUMER": Command(delete_consumer, 5),
+}

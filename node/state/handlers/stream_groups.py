@@ -52,8 +52,8 @@ class Operation(IntEnum):
 class Status(IntEnum):
     OK = 0
     NO_GROUP = 1
-    CURSOR_MOVED = 2
-    """The leader chose entries for another cursor position, and must choose again."""
+    STALE = 2
+    """The cursor moved, or the entries were deleted, after the leader chose them. It must choose again."""
     FORGOTTEN = 3
     """The request may have been applied before, but its result is no longer remembered."""
     TOO_MANY_GROUPS = 4
@@ -178,8 +178,8 @@ def read(
     Return [[ID, offset, idle ms, earlier deliveries], ...].
     """
     state, group, now_ms = call.state, call.group, call.now_ms
-    if new and group.last_id != after_id:
-        raise _Refused(Status.CURSOR_MOVED)
+    if new and (group.last_id != after_id or not any(state.stream.is_live(pair[1]) for pair in new)):
+        raise _Refused(Status.STALE)
     idle = [] if min_idle_ms is None else list(islice(claimable(state, group, now_ms - min_idle_ms), count))
     new = [pair for pair in new if state.stream.is_live(pair[1])][: count - len(idle)]
     if not no_ack:

@@ -1,0 +1,59 @@
+"""Finds the consumer group that a command names."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+from gateways.redis.errors import RedisError, text
+from gateways.redis.keys import Keys
+from gateways.redis.session import Request
+from node.broker import TopicView
+from node.broker.stream_groups import GroupMissing, StreamGroupHandle
+
+T = TypeVar("T")
+
+
+class NoGroup(RedisError):
+    """The key or its group does not exist."""
+
+
+class GroupAccess:
+    def __init__(self, request: Request, key: bytes, name: bytes, no_key: str = "", no_group: str = "") -> None:
+        """`no_key` and `no_group` replace the usual error text."""
+        self.key = key
+        self._request = request
+        self._name = name
+        self._no_key = no_key or missing_text(key, name)
+        self._no_group = no_group or self._no_key
+
+    async def run(self, operation: Callable[[StreamGroupHandle], Awaitable[T]], create: bool = False) -> T:
+        """Raises NoGroup. With `create`, a missing stream is created."""
+
+        async def on_stream(topic: TopicView) -> tuple[T]:
+            return (await operation(self._request.broker.stream_groups.open(topic.name, self._name)),)
+
+        try:
+            result = await Keys(self._request.session).run(self.key, on_stream, create=create)
+        except GroupMissing:
+            raise NoGroup(self._no_group) from None
+        if result is None:
+            raise NoGroup(self._no_key)
+        return result[0]
+
+    async def require(self) -> None:
+        await self.run(StreamGroupHandle.summary)
+
+    @asynccontextmanager
+    async def parsing(self) -> AsyncIterator[None]:
+        """Report a missing group in preference to a bad argument, as Redis does."""
+        try:
+            yield
+        except RedisError:
+            await self.require()
+            raise
+
+
+def missing_text(key: bytes, group: bytes) -> str:
+    return f"NOGROUP No such key '{text(key)}' or consumer group '{text(group)}'"

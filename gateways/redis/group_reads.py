@@ -1,0 +1,143 @@
+"""XREADGROUP."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+
+from gateways.redis.arguments import integer
+from gateways.redis.entry import entry_reply
+from gateways.redis.errors import SYNTAX, RedisError, text
+from gateways.redis.group_access import GroupAccess, missing_text
+from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
+from gateways.redis.session import Request
+from gateways.redis.stream_ids import format_id, parse_id
+from gateways.redis.table import Command, Handlers
+from node.broker.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
+from plait.wire.errors import PlaitError
+
+
+@dataclass(slots=True)
+class _Source:
+    """One stream of a read."""
+
+    access: GroupAccess
+    after_id: int | None
+    """Where to read the consumer's pending entries from, or None for new entries."""
+    empty: tuple[StreamGroupHandle, Wakeup] | None = None
+    """Set by a read that found nothing."""
+
+    async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
+        if self.after_id is not None:
+            return list(map(delivery_reply, await group.read_history(read.consumer, self.after_id, read.limit)))
+        deliveries, wakeup = await group.read(read)
+        if not deliveries:
+            self.empty = group, wakeup
+            return None
+        if read.min_idle_ms is None:
+            return list(map(delivery_reply, deliveries))
+        return [[*delivery_reply(each), each.idle_ms, each.earlier_deliveries] for each in deliveries]
+
+
+async def read_group(request: Request) -> Reply:
+    name, read, block_ms, streams = _parse(request.args)
+    sources, half = [], len(streams) // 2
+    for key, position in zip(streams[:half], streams[half:], strict=True):
+        access = GroupAccess(request, key, name, missing_text(key, name) + " in XREADGROUP with GROUP option")
+        if half > 1:  # a missing group must fail the command before any stream delivers
+            await access.require()
+        async with access.parsing():
+            sources.append(_Source(access, _parse_position(position)))
+    deadline = trio.current_time() + block_ms / 1_000 if block_ms else float("inf")
+    while not (found := await _read_all(sources, read)):
+        if block_ms is None or not request.may_block or not await _wait(sources, deadline):
+            return NULL_ARRAY
+    return found
+
+
+def delivery_reply(delivery: Delivery) -> Reply:
+    return [format_id(delivery.id), NULL_ARRAY] if delivery.entry is None else entry_reply(delivery.entry)
+
+
+async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
+    found = Pairs()
+    for source in sources:
+        try:
+            entries = await source.access.run(partial(source.read, read))
+        except (RedisError, PlaitError):
+            if found:  # these entries are delivered, so the client must get them
+                break
+            raise
+        if entries is not None:
+            found.append((source.access.key, entries))
+    return found
+
+
+async def _wait(sources: list[_Source], deadline: float) -> bool:
+    """Return False at the deadline. An error only ends the wait: the next read reports it."""
+    ready, waits = trio.Event(), []
+    try:
+        for source in sources:
+            assert source.empty is not None
+            group, wakeup = source.empty
+            waits.append(group.wait(wakeup))
+            waits[-1].then(lambda _: ready.set())
+        with trio.move_on_at(deadline):
+            await ready.wait()
+    except PlaitError:
+        pass
+    finally:
+        for wait in waits:
+            wait.abandon()
+    return trio.current_time() < deadline
+
+
+def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]]:
+    """Return the group, the read, BLOCK, and the keys followed by their IDs."""
+    names: list[bytes] = []
+    limit, no_ack, at = 0, False, 1
+    block_ms = min_idle_ms = None
+    while True:
+        option, left = args[at].upper() if at < len(args) else b"", len(args) - at - 1
+        if option == b"STREAMS" and left:
+            break
+        if option == b"NOACK":
+            no_ack, at = True, at + 1
+        elif option == b"GROUP" and left >= 2:
+            names, at = args[at + 1 : at + 3], at + 3
+        elif option == b"COUNT" and left:
+            limit, at = integer(args[at + 1]), at + 2
+        elif option == b"BLOCK" and left:
+            block_ms, at = integer(args[at + 1], "ERR timeout is not an integer or out of range"), at + 2
+            if block_ms < 0:
+                raise RedisError("ERR timeout is negative")
+        elif option == b"CLAIM" and left:
+            min_idle_ms, at = integer(args[at + 1], "ERR min-idle-time is not an integer or out of range"), at + 2
+            if min_idle_ms < 0:
+                raise RedisError("ERR min-idle-time must be a positive integer")
+        else:
+            raise RedisError(SYNTAX)
+    if left % 2:
+        raise RedisError(
+            "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
+        )
+    if not names:
+        raise RedisError("ERR Missing GROUP option for XREADGROUP")
+    read = GroupRead(names[1], limit if limit > 0 else sys.maxsize, no_ack, min_idle_ms)
+    return names[0], read, block_ms, args[at + 1 :]
+
+
+def _parse_position(position: bytes) -> int | None:
+    if position in (b"$", b"+"):
+        raise RedisError(
+            f"ERR The {text(position)} ID is meaningless in the context of XREADGROUP: you want to read the history "
+            "of this consumer by specifying a proper ID, or use the > ID to get new messages. "
+            f"The {text(position)} ID would just return an empty result set."
+        )
+    return None if position == b">" else parse_id(position)
+
+
+HANDLERS: Handlers = {"XREADGROUP": Command(read_group, -7, blocking=True)}

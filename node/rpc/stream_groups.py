@@ -1,0 +1,193 @@
+"""RPCs for the consumer groups of a stream. Since feature level 6.
+
+Those that change a group carry a request id, which makes a retry safe. Most results are [Status, value].
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, ClassVar
+
+import trio
+
+from node.partition.actor import Partition
+from node.partition.stream_group_reads import GroupRead
+from node.records.stream_ids import StreamEntry
+from node.rpc.streams import StreamRpc
+from node.state.handlers.stream_groups import Status, is_idle
+from node.state.stream_groups import COMMAND_ENTRIES_MAX
+from node.state.stream_lag import lag
+
+LOAD_BYTES = 4 << 20
+"""The size after which a response takes no more entries."""
+LOAD_STEP_ENTRIES = 16
+
+
+@dataclass(frozen=True, slots=True)
+class GroupCommandRpc(StreamRpc[Any]):
+    """Apply an `Operation`."""
+
+    KIND: ClassVar[int] = 225
+    request: Sequence[int]
+    operation: int
+    group: bytes
+    arguments: list[Any]
+
+    async def run(self, partition: Partition) -> Any:
+        version = partition.state.stream_groups.version
+
+        def wake_readers(_: object) -> None:
+            if partition.state.stream_groups.version != version:
+                partition.fetches.wake()
+
+        proposed = partition.group_reads.propose(self.request, self.operation, self.group, self.arguments)
+        proposed.then(wake_readers)
+        return await proposed.wait()
+
+
+@dataclass(frozen=True, slots=True)
+class ReadGroupRpc(StreamRpc[Any]):
+    """See `StreamGroupReads.read`."""
+
+    KIND: ClassVar[int] = 226
+    request: Sequence[int]
+    group: bytes
+    read: Sequence[Any]
+
+    async def run(self, partition: Partition) -> Any:
+        return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))
+
+
+@dataclass(frozen=True, slots=True)
+class WaitForGroupRpc(StreamRpc[None]):
+    """Wait until the stream or its groups have changed since a `Wakeup`, or the leadership ends."""
+
+    KIND: ClassVar[int] = 227
+    READ_ONLY: ClassVar[bool] = True
+    end_offset: int
+    version: int
+    max_wait_ms: int
+
+    @property
+    def wait_ms(self) -> int:
+        return self.max_wait_ms
+
+    async def run(self, partition: Partition) -> None:
+        state, changed = partition.state, trio.Event()
+        if (state.last_stable_offset, state.stream_groups.version) != (self.end_offset, self.version):
+            return
+        partition.fetches.watchers[changed.set] = None
+        try:
+            with trio.move_on_after(self.max_wait_ms / 1_000):
+                await changed.wait()
+        finally:
+            del partition.fetches.watchers[changed.set]
+
+
+@dataclass(frozen=True, slots=True)
+class LoadEntriesRpc(StreamRpc[Any]):
+    """Return how many of the offsets were looked up, and the entries found."""
+
+    KIND: ClassVar[int] = 228
+    READ_ONLY: ClassVar[bool] = True
+    offsets: list[int]
+
+    async def run(self, partition: Partition) -> Any:
+        entries: list[StreamEntry] = []
+        done = size_bytes = 0
+        while done < len(self.offsets) and size_bytes < LOAD_BYTES:
+            found = await partition.stream.read_offsets(self.offsets[done : done + LOAD_STEP_ENTRIES])
+            entries += found.values()
+            size_bytes += sum(map(entry_bytes, found.values()))
+            done += LOAD_STEP_ENTRIES
+        return done, entries
+
+
+@dataclass(frozen=True, slots=True)
+class FindEntriesRpc(StreamRpc[Any]):
+    """Return [[ID, offset], ...] for the entries that exist."""
+
+    KIND: ClassVar[int] = 229
+    READ_ONLY: ClassVar[bool] = True
+    ids: list[int]
+
+    async def run(self, partition: Partition) -> Any:
+        return list((await partition.stream.find(self.ids)).items())
+
+
+@dataclass(frozen=True, slots=True)
+class DescribeStreamGroupsRpc(StreamRpc[Any]):
+    KIND: ClassVar[int] = 230
+    READ_ONLY: ClassVar[bool] = True
+
+    async def run(self, partition: Partition) -> Any:
+        state, first = partition.state, (await partition.stream.describe()).first
+        return partition.group_reads.now_ms(), [
+            [
+                name,
+                group.last_id,
+                group.entries_read,
+                lag(state.stream, group, 0 if first is None else first.id),
+                len(group.pending),
+                [
+                    [consumer, group.pending.counts.get(consumer, 0), max(each.seen_ms, each.polled_ms), each.active_ms]
+                    for consumer, each in sorted(group.consumers.items())
+                ],
+            ]
+            for name, group in sorted(state.stream_groups.groups.items())
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class PendingSummaryRpc(StreamRpc[Any]):
+    KIND: ClassVar[int] = 231
+    READ_ONLY: ClassVar[bool] = True
+    group: bytes
+
+    async def run(self, partition: Partition) -> Any:
+        group = partition.state.stream_groups.groups.get(self.group)
+        if group is None:
+            return Status.NO_GROUP, None
+        counts = sorted((name, count) for name, count in group.pending.counts.items() if name is not None)
+        return Status.OK, [len(group.pending), *group.pending.bounds, counts]
+
+
+@dataclass(frozen=True, slots=True)
+class PendingRangeRpc(StreamRpc[Any]):
+    """Scan a bounded part of a range. The value is [log time, rows, the next ID to scan or None]."""
+
+    KIND: ClassVar[int] = 232
+    READ_ONLY: ClassVar[bool] = True
+    group: bytes
+    first_id: int
+    last_id: int
+    limit: int
+    consumer: bytes | None
+    min_idle_ms: int
+
+    async def run(self, partition: Partition) -> Any:
+        group, now_ms = partition.state.stream_groups.groups.get(self.group), partition.group_reads.now_ms()
+        if group is None:
+            return Status.NO_GROUP, None
+        ids = group.pending.ids(self.first_id, self.last_id, self.consumer)
+        scanned = ((entry_id, group.pending[entry_id]) for entry_id in islice(ids, COMMAND_ENTRIES_MAX))
+        rows = ([entry_id, *entry[1:]] for entry_id, entry in scanned if is_idle(entry, now_ms, self.min_idle_ms))
+        return Status.OK, [now_ms, list(islice(rows, self.limit)), next(ids, None)]
+
+
+def entry_bytes(entry: StreamEntry) -> int:
+    return len(entry.key or b"") + len(entry.value or b"") + len(entry.headers)
+
+
+RPCS = (
+    GroupCommandRpc,
+    ReadGroupRpc,
+    WaitForGroupRpc,
+    LoadEntriesRpc,
+    FindEntriesRpc,
+    DescribeStreamGroupsRpc,
+    PendingSummaryRpc,
+    PendingRangeRpc,
+)
