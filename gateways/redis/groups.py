@@ -82,7 +82,9 @@ def _check_length(args: list[bytes], *allowed: int) -> None:
 
 
 def _syntax_error(args: list[bytes]) -> RedisError:
-    return RedisError(f"ERR unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XGROUP HELP.")
+    return RedisError(
+        f"ERR unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XGROUP HELP."
+    )
 
 
 HANDLERS: Handlers = {

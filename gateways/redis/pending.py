@@ -62,7 +62,9 @@ async def auto_claim(request: Request) -> Reply:
                 raise RedisError("ERR COUNT must be > 0")
         else:
             raise RedisError(SYNTAX)
-    claimed, dropped, next_id = await _access(request).run(lambda group: group.auto_claim(first_id, limit, options))
+    claimed, dropped, next_id = await _access(request).run(
+        lambda group: group.auto_claim(first_id, limit, options)
+    )
     return [format_id(next_id), _claimed_reply(claimed, options), list(map(format_id, dropped))]
 
 

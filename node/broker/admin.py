@@ -7,6 +7,7 @@ from typing import Any
 from msgspec import convert
 
 from cluster.catalogue.topics import Expected, Topic
+from cluster.model.features import ACCOUNTING_FEATURE
 from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
@@ -28,6 +29,7 @@ from node.routing.partitioner import Partitioner
 from node.routing.rpc_client import RpcClient
 from node.rpc.groups import FetchOffsetsRpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
+from node.rpc.stream_groups import GroupBacklogsRpc
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 from replication.runtime.actor import Promise
@@ -112,7 +114,23 @@ class TopicAdmin:
         for each in found:
             if each["kind"] == "shared" and each["subscription"] in shared:
                 each |= missing_dead_letter(self._metadata.catalogue, shared[each["subscription"]].settings)
-        return convert(found, list[SubscriptionInfo])
+        groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
+        return [*convert(found, list[SubscriptionInfo]), *groups]
+
+    async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
+        if (
+            topic.kind != "topic"
+            or len(topic.groups) > 1
+            or self._metadata.catalogue.features < ACCOUNTING_FEATURE
+        ):
+            return []
+        rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
+        return [
+            SubscriptionInfo(
+                name.decode(errors="backslashreplace"), "redis", lag, leased=pending, consumers=consumers
+            )
+            for name, lag, pending, consumers in rows
+        ]
 
     async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
         was_known, started_ms = self._metadata.catalogue.topic(name) is not None, self._clock.wall_ms()

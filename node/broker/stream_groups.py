@@ -223,7 +223,9 @@ class StreamGroupHandle:
         first_id, limit, name = query.first_id, min(query.limit, PENDING_ROWS_MAX), _checked(self._name)
         consumer = query.consumer and _checked(query.consumer)
         while True:
-            request = rpc.PendingRangeRpc(name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms)
+            request = rpc.PendingRangeRpc(
+                name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms
+            )
             now_ms, found, first_id = _value(await self._send(request).wait())
             rows += map(PendingRow._make, found)
             if first_id is None or len(rows) == limit:

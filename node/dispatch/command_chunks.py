@@ -126,6 +126,8 @@ def _cost_of(command: list[Any], costs: Costs) -> int:
             return max(1, sum(costs(subscription, first, last) for _, first, last in items))
         case [Command.REDELIVER | Command.REDELIVERED | Command.ROUTE_DEAD_LETTERS, *_]:
             return ENTRY_RANGES_MAX
+        case [Command.STREAM_GROUP, *_]:
+            return ENTRY_RANGES_MAX // 10  # its work depends on the pending entries, and is usually small
         case [Command.DROP | Command.DEAD_LETTER, _, records, *_]:
             return max(1, min(int(records), ENTRY_RANGES_MAX))  # each record may be a separate range
     if command[0] in FULL_ENTRY_COMMANDS:

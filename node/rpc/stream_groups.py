@@ -132,7 +132,12 @@ class DescribeStreamGroupsRpc(StreamRpc[Any]):
                 lag(state.stream, group, 0 if first is None else first.id),
                 len(group.pending),
                 [
-                    [consumer, group.pending.counts.get(consumer, 0), max(each.seen_ms, each.polled_ms), each.active_ms]
+                    [
+                        consumer,
+                        group.pending.counts.get(consumer, 0),
+                        max(each.seen_ms, each.polled_ms),
+                        each.active_ms,
+                    ]
                     for consumer, each in sorted(group.consumers.items())
                 ],
             ]
@@ -177,6 +182,21 @@ class PendingRangeRpc(StreamRpc[Any]):
         return Status.OK, [now_ms, list(islice(rows, self.limit)), next(ids, None)]
 
 
+@dataclass(frozen=True, slots=True)
+class GroupBacklogsRpc(StreamRpc[Any]):
+    """Return [[group, unread entries, pending entries, consumers], ...]."""
+
+    KIND: ClassVar[int] = 233
+    READ_ONLY: ClassVar[bool] = True
+
+    async def run(self, partition: Partition) -> Any:
+        state, rows = partition.state, []
+        for name, group in sorted(state.stream_groups.groups.items()):
+            unread = state.stream.count(await partition.stream.seek(group.last_id + 1), state.next_offset)
+            rows.append([name, unread, len(group.pending), len(group.consumers)])
+        return rows
+
+
 def entry_bytes(entry: StreamEntry) -> int:
     return len(entry.key or b"") + len(entry.value or b"") + len(entry.headers)
 
@@ -190,4 +210,5 @@ RPCS = (
     DescribeStreamGroupsRpc,
     PendingSummaryRpc,
     PendingRangeRpc,
+    GroupBacklogsRpc,
 )

@@ -185,7 +185,7 @@ class SubscriptionAdmin:
         if kind not in (None, "stream", "shared"):
             raise BadRequest(f"kind must be stream or shared, got {kind!r}.")
         kinds = [str(each["kind"]) for each in await self.subscriptions() if each["subscription"] == name]
-        found = [each for each in kinds if kind in (None, each)]
+        found = [each for each in kinds if kind in (None, each) and each != "redis"]
         if not found:
             which = f"{kind} subscription" if kind else "subscription"
             raise NotFound(f"Topic {self.name!r} has no {which} {name!r}; nothing was done.")

@@ -246,7 +246,9 @@ def claim(
             group.pending.remove(entry_id)
         elif is_idle(entry, now_ms, min_idle_ms):
             counted = _one_more(entry.deliveries) if counts_delivery else entry.deliveries
-            claimed = PendingEntry(entry.offset, consumer, delivered_ms, counted if deliveries is None else deliveries)
+            claimed = PendingEntry(
+                entry.offset, consumer, delivered_ms, counted if deliveries is None else deliveries
+            )
             group.pending.put(entry_id, claimed)
             claimer.active_ms = now_ms
             rows.append([entry_id, entry.offset])
@@ -279,7 +281,8 @@ def auto_claim(
     for entry_id, offset in claimed:
         deliveries = pending[entry_id].deliveries
         pending.put(
-            entry_id, PendingEntry(offset, consumer, now_ms, _one_more(deliveries) if counts_delivery else deliveries)
+            entry_id,
+            PendingEntry(offset, consumer, now_ms, _one_more(deliveries) if counts_delivery else deliveries),
         )
         claimer.active_ms = now_ms
     return [claimed, dropped, next_id]

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from redis import ResponseError
 
-from tests.integration.kafka.broker import wait_until
+from tests.integration.amqp.broker import wait_until
 
 
 def fill(client, key, count):
@@ -116,7 +116,7 @@ def test_group_is_listed_among_the_subscriptions(broker, client, key):
     fill(client, key, 5)
     read(client, key, "a", count=2)
     with broker.native() as native:
-        (group,) = native.subscriptions(key)
+        (group,) = native.topic(key, create=False).subscriptions()
     assert group == {"subscription": "g", "kind": "redis", "lag_records": 3, "leased": 2, "consumers": 1}
 
 
@@ -131,7 +131,10 @@ def test_consumers_miss_and_repeat_nothing_when_the_leader_is_killed(cluster, ke
             seen.extend(batch)
             assert client.xack(key, "g", *batch) == len(batch)
 
-    with next(node for node in cluster.nodes if node is not leader).client() as client, ThreadPoolExecutor() as pool:
+    with (
+        next(node for node in cluster.nodes if node is not leader).client() as client,
+        ThreadPoolExecutor() as pool,
+    ):
         consumers = [pool.submit(consume, name) for name in "abcdef"]
         wait_until(lambda: len(seen) > 100)
         leader.kill()
