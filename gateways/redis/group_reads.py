@@ -133,8 +133,8 @@ def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]
 def _parse_position(position: bytes) -> int | None:
     if position in (b"$", b"+"):
         raise RedisError(
-            f"ERR The {text(position)} ID is meaningless in the context of XREADGROUP: you want to read the history "
-            "of this consumer by specifying a proper ID, or use the > ID to get new messages. "
+            f"ERR The {text(position)} ID is meaningless in the context of XREADGROUP: you want to read the "
+            "history of this consumer by specifying a proper ID, or use the > ID to get new messages. "
             f"The {text(position)} ID would just return an empty result set."
         )
     return None if position == b">" else parse_id(position)

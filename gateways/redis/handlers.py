@@ -3,6 +3,7 @@
 from gateways.redis import (
     clients,
     expiry,
+    group_reads,
     groups,
     handshake,
     keyspace,
@@ -23,6 +24,7 @@ from gateways.redis.table import Handlers
 HANDLERS: Handlers = {
     **clients.HANDLERS,
     **expiry.HANDLERS,
+    **group_reads.HANDLERS,
     **groups.HANDLERS,
     **handshake.HANDLERS,
     **keyspace.HANDLERS,

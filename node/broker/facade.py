@@ -31,6 +31,7 @@ from node.broker.reader import Reader
 from node.broker.receiver import Receiver
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
+from node.broker.stream_groups import StreamGroupService
 from node.broker.streams import Streams
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
@@ -104,6 +105,7 @@ class Broker:
         self.reader = Reader(metadata, resolver, rpc)
         self.logs = TopicLogs(metadata, resolver, rpc, tasks, replicas)
         self.streams = Streams(metadata, resolver, rpc, tasks, forwarder, limits)
+        self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(
             metadata, resolver, rpc, tasks, consumer_router, attachments, self.subscriptions, exclusives
         )

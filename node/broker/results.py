@@ -53,7 +53,7 @@ class TopicInfo:
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionInfo:
-    """A stream subscription or Redis group with its lag, or a shared subscription with its backlog and settings."""
+    """A stream subscription or Redis group with its lag, or a shared subscription with its backlog."""
 
     subscription: str
     kind: str

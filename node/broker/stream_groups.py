@@ -10,7 +10,7 @@ from node.broker.streams import Streams
 from node.partition.stream_group_reads import GroupRead, Wakeup
 from node.records.stream_ids import StreamEntry
 from node.rpc import stream_groups as rpc
-from node.rpc.streams import StreamRpc
+from node.rpc.base import Rpc
 from node.state.forward_dedup import ForwardId
 from node.state.handlers.stream_groups import DELIVERIES_MAX, Operation, Status
 from node.state.stream_groups import COMMAND_ENTRIES_MAX, CONSUMERS_MAX, GROUPS_MAX, NAME_BYTES_MAX, PENDING_MAX
@@ -152,7 +152,7 @@ class StreamGroupHandle:
     """
 
     def __init__(
-        self, send: Callable[[StreamRpc[Any]], Promise[Any]], next_request: Callable[[], ForwardId], name: bytes
+        self, send: Callable[[Rpc[Any]], Promise[Any]], next_request: Callable[[], ForwardId], name: bytes
     ) -> None:
         self._send = send
         self._next_request = next_request

@@ -34,6 +34,7 @@ from node.partition.publish import PublishHandler
 from node.partition.queue_lifecycle import QueueLifecycle
 from node.partition.retention import Retention
 from node.partition.settings_barrier import SettingsBarrier
+from node.partition.stream_group_reads import StreamGroupReads
 from node.partition.stream_reader import StreamReader
 from node.partition.subscription_sync import SubscriptionSync
 from node.records.cache import RecordCache
@@ -76,6 +77,9 @@ class Partition(Actor):
         self.publishes.features = context.features
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
         self.stream = StreamReader(self, log, context.tasks)
+        self.group_reads = StreamGroupReads(
+            self.state, self.stream, self.post_or_reject, lambda: self.log_time_ms(context.clock.monotonic_ns())
+        )
         self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
         self.dispatcher.on_caught_up = lambda: self.post(Poll(), always=True)

@@ -213,11 +213,14 @@ class Command(IntEnum):
     """(Trim, offset of its minimum ID or None): remove the oldest stream entries. Returns their number."""
     STREAM_SET_ID = 217
     """(next offset, last ID, entries added or None, highest deleted ID or 0): set a stream's counters."""
+    STREAM_GROUP = 225
+    """(request id, operation, group, arguments): change a group (node/state/handlers/stream_groups.py)."""
 
 
 COMMANDS_SINCE: dict[int, int] = {
     **dict.fromkeys(range(Command.STREAM_DELETE, Command.STREAM_SET_ID + 1), ACCOUNTING_FEATURE),
     Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,
+    Command.STREAM_GROUP: ACCOUNTING_FEATURE,
     Command.REJECT: ATTRIBUTES_FEATURE,
     Command.ACK_DELIVERED: ACCOUNTING_FEATURE,
     Command.RELEASE: ACCOUNTING_FEATURE,

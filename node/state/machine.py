@@ -42,6 +42,7 @@ from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
 from node.state.stream import StreamMarks, StreamState
+from node.state.stream_groups import StreamGroups
 from node.state.subscriptions import NO_FILTER, TopicSubscription, restored_subscriptions
 from node.state.subscriptions import QUEUE_SUBSCRIPTION as QUEUE_SUBSCRIPTION
 from node.state.time_index import TimeIndex
@@ -75,6 +76,7 @@ class PartitionState:
         self.discards = DiscardCounts({})
         self.compaction = CompactionState()
         self.stream_marks = StreamMarks()
+        self.stream_groups = StreamGroups()
         self.shared: dict[str, SharedSubscription] = {}
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
@@ -220,6 +222,7 @@ class PartitionState:
             },
             "redrive": self.redrive.snapshot(),
             "stream": self.stream_marks.snapshot(),
+            "stream_groups": self.stream_groups.snapshot(),
             "subscribed": {
                 name: self.topic_subscriptions[name].snapshot() for name in sorted(self.topic_subscriptions)
             },
@@ -265,6 +268,7 @@ class PartitionState:
         state.usage = QueueUsage.restored(parts.get("usage", ()))
         state.compaction = CompactionState.restored(parts.get("compacted", ()))
         state.stream_marks = StreamMarks.restored(parts.get("stream", ()))
+        state.stream_groups = yield from StreamGroups.restored(parts.get("stream_groups", ()))
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
         for name, held in shared:

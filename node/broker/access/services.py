@@ -25,6 +25,7 @@ from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.receiver import Receiver
+from node.broker.stream_groups import StreamGroupService
 from node.broker.streams import Streams
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
@@ -67,6 +68,7 @@ class Services(Protocol):
     reader: Reader
     receiver: Receiver
     replies: DirectReplies
+    stream_groups: StreamGroupService
     streams: Streams
     subscriptions: TopicSubscriptions
     topology: Topology

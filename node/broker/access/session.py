@@ -16,6 +16,7 @@ from node.broker.access.messages import SessionConsumerService, SessionPublisher
 from node.broker.access.namespace import Namespace
 from node.broker.access.pubsub import SessionPubSub
 from node.broker.access.services import Services
+from node.broker.access.stream_groups import SessionStreamGroups
 from node.broker.access.streams import SessionStreams
 from node.broker.access.topic_logs import SessionLogs
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
@@ -52,6 +53,7 @@ class BrokerSession:
         self.pubsub = SessionPubSub(broker, guard)
         self.reader = SessionReader(broker, guard)
         self.logs = SessionLogs(broker, guard)
+        self.stream_groups = SessionStreamGroups(broker, guard)
         self.streams = SessionStreams(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)
         self.receiver = SessionReceiver(broker, guard)

@@ -11,6 +11,7 @@ from node.state.dead_letter_outbox import Outbox
 from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
 from node.state.stream import StreamState
+from node.state.stream_groups import StreamGroups
 from node.state.subscriptions import TopicSubscription
 from node.state.transactions import Transactions
 
@@ -30,6 +31,7 @@ class State(Protocol):
     discards: DiscardCounts
     compaction: CompactionState
     transactions: Transactions
+    stream_groups: StreamGroups
 
     @property
     def last_stable_offset(self) -> int: ...

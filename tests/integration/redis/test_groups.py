@@ -82,12 +82,12 @@ def test_concurrent_consumers_get_each_entry_once(client, key):
 
 
 @pytest.mark.parametrize("event", ["add", "rewind", "destroy", "delete"])
-def test_blocked_read_wakes(client, key, event):
+def test_blocked_read_wakes(broker, client, key, event):
     fill(client, key, 1)
     read(client, key, "a")
-    with ThreadPoolExecutor() as pool:
+    with broker.native() as native, ThreadPoolExecutor() as pool:
         blocked = pool.submit(read, client, key, "b", block=0)
-        wait_until(lambda: len(client.xinfo_consumers(key, "g")) == 2)
+        wait_until(lambda: native.topic(key, create=False).subscriptions()[0]["consumers"] == 2)
         if event == "add":
             client.xadd(key, {"n": 2}, id="2")
             assert blocked.result() == [2]

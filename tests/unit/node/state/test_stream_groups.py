@@ -10,7 +10,7 @@ from node.state.handlers import stream_groups
 from node.state.handlers.stream_groups import Operation, Status
 from node.state.machine import PartitionState
 from replication.machine.interface import run_steps
-from tests.unit.node.state.test_machine import batch_entry, command_entry
+from tests.unit.node.memory_log import batch_entry, command_entry
 
 ENTRIES = 600
 NODE = 1 << 32
