@@ -1,5 +1,58 @@
-"""XDELEX and XACKDEL."""
+"""XDELEX and XACKDEL: deletes that take account of consumer groups."""
 
-from gateways.redis.table import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+from gateways.redis.arguments import integer
+from gateways.redis.errors import SYNTAX, RedisError
+from gateways.redis.keys import Keys
+from gateways.redis.replies import Reply
+from gateways.redis.session import Request
+from gateways.redis.stream_ids import parse_id
+from gateways.redis.table import Command, Handlers
+from node.broker import TopicView
+from node.broker.access.stream_admin import Outcome, References
+
+_REFERENCES = {b"KEEPREF": References.KEEP, b"DELREF": References.DELETE, b"ACKED": References.ACKED}
+_NOT_POSITIVE = "ERR Number of IDs must be a positive integer"
+
+
+async def delete(request: Request) -> Reply:
+    return await _delete(request, None, request.args[2:])
+
+
+async def ack_and_delete(request: Request) -> Reply:
+    return await _delete(request, request.args[2], request.args[3:])
+
+
+async def _delete(request: Request, group: bytes | None, options: list[bytes]) -> Reply:
+    ref, ids = _parse(options)
+
+    async def run(stream: TopicView) -> list[int]:
+        return await request.broker.stream_admin.delete(stream.name, list(map(parse_id, ids)), ref, group)
+
+    return await Keys(request.session).run(request.args[1], run) or [Outcome.NOT_FOUND] * len(ids)
+
+
+def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:
+    ref, at = None, 0
+    ids: list[bytes] = []
+    while at < len(options):
+        option = options[at].upper()
+        at += 1
+        if option in _REFERENCES and ref is None:
+            ref = _REFERENCES[option]
+        elif option == b"IDS" and at < len(options):
+            if (count := integer(options[at], _NOT_POSITIVE)) < 1:
+                raise RedisError(_NOT_POSITIVE)
+            ids = options[at + 1 : at + 1 + count]
+            if len(ids) < count:
+                raise RedisError("ERR The `numids` parameter must match the number of arguments")
+            at += 1 + count
+        else:
+            raise RedisError(SYNTAX)
+    if not ids:
+        raise RedisError("ERR IDS option is required")
+    return ref or References.KEEP, ids
+
+
+HANDLERS: Handlers = {"XDELEX": Command(delete, -5), "XACKDEL": Command(ack_and_delete, -6)}

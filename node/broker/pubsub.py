@@ -83,7 +83,7 @@ class PubSub:
         local = self._deliver(namespace, kind, channel, message)
 
         async def total() -> int:
-            return local + sum(head[0] for head, _ in await _responses(calls))
+            return local + sum(int(head[0]) for head, _ in await _responses(calls))
 
         return spawn_request(self._tasks, "pubsub publish", total()) if calls else resolved(local)
 

@@ -216,8 +216,16 @@ class Command(IntEnum):
     STREAM_GROUP = 225
     """(request id, operation, group, arguments): change a group (node/state/handlers/stream_groups.py)."""
 
+    STREAM_DELETE_REFERENCES = 240
+    """(request id, References, group or None, [[ID, offset or None], ...]): delete, with regard to groups."""
+    STREAM_TRIM_REFERENCES = 241
+    """(Trim, TrimPosition, end offset, lowest group cursor): one step of a trim with regard to groups."""
+    STREAM_CONFIGURE = 242
+    """(seconds or None, tokens per producer or None): set how long idempotent appends are remembered."""
+
 
 COMMANDS_SINCE: dict[int, int] = {
+    **dict.fromkeys(range(Command.STREAM_DELETE_REFERENCES, Command.STREAM_CONFIGURE + 1), ACCOUNTING_FEATURE),
     **dict.fromkeys(range(Command.STREAM_DELETE, Command.STREAM_SET_ID + 1), ACCOUNTING_FEATURE),
     Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,
     Command.STREAM_GROUP: ACCOUNTING_FEATURE,

@@ -16,6 +16,7 @@ from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published
 from node.partition.stream_ids import AppendRequest
 from node.partition.stream_reader import StreamInfo
 from node.partition.stream_scan import is_full_page
+from node.partition.stream_trims import trim_with_references
 from node.records.entries import Command
 from node.records.stream_ids import ID_MAX, Append, StreamEntry, Trim
 from node.rpc.base import BaseRpc, LocalReplicas, no_replica_error, post
@@ -229,6 +230,8 @@ class TrimStreamRpc(StreamRpc[int]):
     async def run(self, partition: Partition) -> int:
         trim = Trim(*self.trim)
         before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
+        if trim.ref:
+            return await trim_with_references(partition.state, partition.stream, trim, before)
         return int(await partition.stream.submit([Command.STREAM_TRIM, list(trim), before]))
 
 

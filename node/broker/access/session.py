@@ -16,6 +16,7 @@ from node.broker.access.messages import SessionConsumerService, SessionPublisher
 from node.broker.access.namespace import Namespace
 from node.broker.access.pubsub import SessionPubSub
 from node.broker.access.services import Services
+from node.broker.access.stream_admin import SessionStreamAdmin
 from node.broker.access.stream_groups import SessionStreamGroups
 from node.broker.access.streams import SessionStreams
 from node.broker.access.topic_logs import SessionLogs
@@ -55,6 +56,7 @@ class BrokerSession:
         self.logs = SessionLogs(broker, guard)
         self.stream_groups = SessionStreamGroups(broker, guard)
         self.streams = SessionStreams(broker, guard)
+        self.stream_admin = SessionStreamAdmin(broker, guard)
         self.consumers = SessionConsumerService(broker, guard)
         self.receiver = SessionReceiver(broker, guard)
         self.offsets = SessionOffsets(broker, guard)

@@ -1,23 +1,17 @@
 """Pub/sub, with redis-py."""
 
 import socket
-import time
 from contextlib import ExitStack
 
 import pytest
 import redis
 
+from tests.integration.amqp.broker import wait_until
+
 
 def event(subscriber):
     message = subscriber.get_message(timeout=30)
     return message["type"], message["channel"], message["data"]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
