@@ -51,9 +51,11 @@ async def read_group(request: Request) -> Reply:
             await access.require()
         async with access.parsing():
             sources.append(_Source(access, _parse_position(position)))
-    deadline = trio.current_time() + block_ms / 1_000 if block_ms else float("inf")
+    clock = request.session.env.clock
+    deadline_s = clock.monotonic_ns() / 1e9 + (block_ms / 1_000 if block_ms else float("inf"))
     while not (found := await _read_all(sources, read)):
-        if block_ms is None or not request.may_block or not await _wait(sources, deadline):
+        left_s = deadline_s - clock.monotonic_ns() / 1e9
+        if block_ms is None or not request.may_block or left_s <= 0 or not await _wait(sources, left_s):
             return NULL_ARRAY
     return found
 
@@ -76,8 +78,8 @@ async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
     return found
 
 
-async def _wait(sources: list[_Source], deadline: float) -> bool:
-    """Return False at the deadline. An error only ends the wait: the next read reports it."""
+async def _wait(sources: list[_Source], timeout_s: float) -> bool:
+    """Return False after the timeout. An error only ends the wait: the next read reports it."""
     ready, waits = trio.Event(), []
     try:
         for source in sources:
@@ -85,14 +87,14 @@ async def _wait(sources: list[_Source], deadline: float) -> bool:
             group, wakeup = source.empty
             waits.append(group.wait(wakeup))
             waits[-1].then(lambda _: ready.set())
-        with trio.move_on_at(deadline):
+        with trio.move_on_after(timeout_s):
             await ready.wait()
     except PlaitError:
-        pass
+        return True
     finally:
         for wait in waits:
             wait.abandon()
-    return trio.current_time() < deadline
+    return ready.is_set()
 
 
 def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]]:

@@ -36,7 +36,7 @@ def test_entries_stay_pending_after_a_disconnect_until_acknowledged(broker, clie
         assert read(other, key, "a", count=2) == [1, 2]
     assert read(client, key, "b", count=1, noack=True) == [3]
     assert read(client, key, "b") == [4]
-    assert read(client, key, "b") == []
+    assert read(client, key, "b") == read(client, key, "b", block=10) == []
     assert read(client, key, "a", "1") == [2]
     assert pending(client, key) == [(1, b"a", 1), (2, b"a", 2), (4, b"b", 1)]
     assert client.xack(key, "g", "1", "1", "3") == 1
