@@ -44,6 +44,17 @@ def free_ports(count: int) -> list[int]:
             each.close()
 
 
+def reserve_port() -> socket.socket:
+    """Bind a port that a broker can listen on, but that the kernel gives to no other socket until this one closes.
+
+    A port that is merely free can become the source port of any connection while its node is down.
+    """
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return reservation
+
+
 class Box:
     """One machine of the fleet."""
 
@@ -53,7 +64,8 @@ class Box:
         self.disk = disk
         self.node_id = 0
         """0 until an id is assigned."""
-        addresses = (f"127.0.0.1:{port}" for port in free_ports(6))
+        self._reservations = [reserve_port() for _ in range(6)]
+        addresses = (f"127.0.0.1:{each.getsockname()[1]}" for each in self._reservations)
         self.native, self.peer, self.http, self.amqp, self.kafka, self.sqs = addresses
         self.proxy = ""
         """The advertised peer address. See Wires."""
@@ -87,6 +99,8 @@ class Box:
         """Start it, and do not wait."""
         assert not self.is_up, f"{self.name} runs"
         self._ready_file.unlink(missing_ok=True)
+        if sys.platform != "linux":  # only Linux lets the broker listen on a reserved port
+            self.release_ports()
         command = [sys.executable, "-m", "plait", "serve", "--native", self.native, "--peer", self.peer]
         command += ["--advertise-peer", self.proxy, "--data", str(self.disk.folder / "data"), "--name", self.name]
         command += ["--ready-file", str(self._ready_file), *flags]
@@ -115,6 +129,10 @@ class Box:
             self._process.send_signal(signal.SIGKILL)
             self._process.wait()
             self._process = None
+
+    def release_ports(self) -> None:
+        for reservation in self._reservations:
+            reservation.close()
 
     async def stop(self) -> None:
         """Send SIGTERM and wait. Raises BoxFailed on a timeout or an unclean exit."""

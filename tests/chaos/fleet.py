@@ -117,6 +117,7 @@ class Fleet:
         """Kill all nodes and remove their disks."""
         for box in self.boxes:
             box.kill()
+            box.release_ports()
         self.shelf.close()
 
     def _who(self, node_id: int, proxy: str) -> str:

@@ -63,7 +63,7 @@ class Judge:
     async def _come_right(self) -> None:
         world = self._world
         while True:
-            self._stage, self._told = "nobody serves all of it", ""
+            self._begin("nobody serves all of it")
             try:
                 async with plait.connect(self._addresses, name="judge") as client:
                     await self._audit(client)
@@ -72,14 +72,14 @@ class Judge:
                 self._told = f"{error.code}: {error.message}"
                 self._events.note("judge", self._stage, self._told)
                 await trio.sleep(POLL_S)
-        self._stage = "AMQP:"
+        self._begin("AMQP:")
         await world.amqp.check(self._tell)
-        self._stage = "Kafka:"
+        self._begin("Kafka:")
         await world.kafka.check(self._tell)
-        self._stage = "SQS:"
+        self._begin("SQS:")
         await world.sqs.check(self._tell)
         world.emptied.set()
-        self._stage = "clients do not leave"
+        self._begin("clients do not leave")
         for machine in world.machines:
             await machine.over.wait()
 
@@ -87,11 +87,11 @@ class Judge:
         world = self._world
         topic = await client.topic(world.topic.name, create=False)
         queue = await client.queue(world.queue.name, create=False)
-        self._stage = "publishers do not end:"
+        self._begin("publishers do not end:")
         while world.publishing:
             self._told = ", ".join(world.publishing)
             await trio.sleep(POLL_S)
-        self._stage = "not everything arrives:"
+        self._begin("not everything arrives:")
         while True:
             backlog = await queue.backlog()
             left = world.queue.left()
@@ -99,21 +99,26 @@ class Judge:
                 break
             self._told = f"{backlog}, {len(left)} left, of them {left[:3]}"
             await trio.sleep(POLL_S)
-        self._stage = "delivery options are not honoured:"
+        self._begin("delivery options are not honoured:")
         await world.wishes.see(client, self._tell)
-        self._stage = "the topic cannot be read"
+        self._begin("the topic cannot be read")
         content: dict[int, list[tuple[int, bytes]]] = {partition: [] for partition in range(topic.partitions)}
         async for message in topic.read(to_end=True):
             content[message.partition].append((message.offset, message.value))
         world.topic.finish(content)
         world.queue.finish_queue()
-        self._stage = "the subscription is not given everything"
+        self._begin("the subscription is not given everything")
         values = [value for records in content.values() for _, value in records]
         for subscription in (SUBSCRIPTION, GROUP):
             given = world.topic.delivered.setdefault(subscription, {})
             while missing := [value for value in values if value not in given]:
                 self._told = f"({len(missing)} are missing from {subscription}, of them {missing[:3]})"
                 await trio.sleep(POLL_S)
+
+    def _begin(self, stage: str) -> None:
+        """`stage` describes the failure if this check times out. The event log shows how long each check took."""
+        self._events.note("check", stage)
+        self._stage, self._told = stage, ""
 
     def _tell(self, what: str) -> None:
         self._told = what
