@@ -33,17 +33,17 @@ class Cluster:
 def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
-    ports = free_ports(6 * nodes)
-    native, peer, http, amqp, kafka, sqs = ([f"127.0.0.1:{port}" for port in ports[n::6]] for n in range(6))
+    ports = free_ports(7 * nodes)
+    native, peer, http, amqp, kafka, sqs, redis = ([f"127.0.0.1:{port}" for port in ports[n::7]] for n in range(7))
     ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
     for n in range(nodes):
         flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
-        flags += ["--amqp", amqp[n], "--kafka", kafka[n], "--sqs", sqs[n]]
+        flags += ["--amqp", amqp[n], "--kafka", kafka[n], "--sqs", sqs[n], "--redis", redis[n]]
         if nodes > 1:
             flags += ["--initial", ",".join(peer)]
         processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)
     processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
-    first_ports = {"native": ports[0], "amqp": ports[3], "kafka": ports[4], "sqs": ports[5]}
+    first_ports = {"native": ports[0], "amqp": ports[3], "kafka": ports[4], "sqs": ports[5], "redis": ports[6]}
     return Cluster(processes, nodes, first_ports, connect=connect)
 
 
@@ -138,6 +138,15 @@ def elasticmq(processes: Processes, nodes: int) -> Cluster:
     processes.spawn("java", "-Xmx1g", *flags, "-cp", f"{install.elasticmq()}/*", "org.elasticmq.server.Main")
     wait_for_ports(processes, [port])
     return Cluster(processes, 1, {"sqs": port})
+
+
+def redis(processes: Processes, nodes: int) -> Cluster:
+    """Start one process that syncs before it replies, whatever `nodes` is."""
+    (port,) = free_ports(1)
+    durable = "--appendonly", "yes", "--appendfsync", "always", "--save", ""
+    processes.spawn(install.redis() / "bin/redis-server", "--bind", "127.0.0.1", "--port", port, *durable)
+    wait_for_ports(processes, [port])
+    return Cluster(processes, 1, {"redis": port})
 
 
 def wait_for_ports(processes: Processes, ports: list[int]) -> None:

@@ -18,6 +18,7 @@ RABBITMQ_VERSION = "4.2.5"
 KAFKA_VERSION = "4.3.1"
 ELASTICMQ_VERSION = "1.7.1"
 MOTO_VERSION = "5.2.7"
+REDIS_VERSION = "8.8.0"
 CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
 NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
 """Git pathspecs of files that cannot change the wheel."""
@@ -42,6 +43,11 @@ def run(*command: str | Path) -> str:
 def rabbitmq() -> Path:
     """Return the conda environment that holds RabbitMQ and Erlang."""
     return _conda("rmq", "rabbitmq-server", RABBITMQ_VERSION)
+
+
+def redis() -> Path:
+    """Return the conda environment that holds redis-server and redis-benchmark."""
+    return _conda("redis", "redis-server", REDIS_VERSION)
 
 
 def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory: str = "kafka") -> Path:

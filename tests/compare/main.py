@@ -86,6 +86,8 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
                     load.round(options.jvm_warm_up_s / topics)
         rows = []
         for workload in (WORKLOADS[name] for name in peer.workloads if name in options.workloads):
+            if nodes not in workload.nodes:
+                continue
             sides = [(theirs, peer.protocol), (ours, peer.protocol if workload.same_client else "native")]
             baseline, result = measure(python, sides, workload, options.rounds, options.round_s)
             rows.append(table.workload_row(workload.title, nodes, result, baseline))

@@ -9,26 +9,14 @@ import subprocess
 import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import astuple, dataclass
+from dataclasses import astuple
 from pathlib import Path
 
+from tests.compare import redis_benchmark
 from tests.compare.brokers import Cluster
 from tests.compare.plan import Workload
 from tests.compare.processes import TIMEOUT_S, Processes
-
-
-@dataclass(frozen=True)
-class Result:
-    rate: float | None
-    """Messages per second, or None if the workload sends none."""
-    p50_s: float | None
-    p99_s: float | None
-    cpu_s: float | None
-    """Per message, summed over all nodes."""
-    memory_bytes: float
-    """Per node."""
-    cores: float = 0
-    """CPU time per second, summed over all nodes."""
+from tests.compare.table import Result
 
 
 class Load:
@@ -87,7 +75,14 @@ def measure(
 ) -> list[Result]:
     """Return the medians for each cluster and protocol in `sides`, after one warm-up round."""
     with ExitStack() as stack:
-        loads = [stack.enter_context(running_load(python, *side, workload)) for side in sides]
+        loads = [
+            stack.enter_context(
+                getattr(redis_benchmark, workload.kind)(cluster, **workload.options)
+                if protocol == "redis"
+                else running_load(python, cluster, protocol, workload)
+            )
+            for cluster, protocol in sides
+        ]
         results = {load: [] for load in loads}
         for number in range(1 + rounds):
             for load in reversed(loads) if number % 2 else loads:

@@ -16,10 +16,12 @@ CODECS = ("none", "lz4")
 class Workload:
     title: str
     kind: str
-    """A function in `load/workloads.py`, called with `options`."""
+    """A function in `load/workloads.py` or `redis_benchmark.py`, called with `options`."""
     options: dict[str, int | str]
     same_client: bool = False
     """Plait is measured through the peer's protocol instead of its own."""
+    nodes: tuple[int, ...] = (1, 3)
+    """The cluster sizes that it runs on."""
 
 
 @dataclass(frozen=True)
@@ -28,7 +30,7 @@ class Peer:
     start: Callable[[Processes, int], brokers.Cluster]
     workloads: tuple[str, ...]
     protocol: str
-    """Selects a port of the cluster and a `load/*_client.py` module."""
+    """Selects a port of the cluster and, except for Redis, a `load/*_client.py` module."""
     warm_up: tuple[str, ...] = ()
     """The workloads that warm up its JVM, in rotation."""
 
@@ -82,6 +84,19 @@ SQS_CLIENT = {
     "sqs-idle": Workload("SQS, 2,000 waiting long polls", "long_poll", {"connections": 2000}, same_client=True),
 }
 
+
+def _xrange(entries: int) -> Workload:
+    title = f"XRANGE of 100 in the middle of {entries:,} entries"
+    return Workload(title, "xrange", {"entries": entries}, same_client=True, nodes=(1,))
+
+
+REDIS_CLIENT = {
+    "redis-xadd-1": Workload("XADD, 1 client", "xadd", {"clients": 1}, same_client=True),
+    "redis-xadd-50": Workload("XADD, 50 clients", "xadd", {"clients": 50}, same_client=True),
+    "redis-xrange-1m": _xrange(1_000_000),
+    "redis-xrange-10m": _xrange(10_000_000),
+}
+
 WORKLOADS = {
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
@@ -95,6 +110,7 @@ WORKLOADS = {
     "amqp-idle": Workload("AMQP, 5,000 idle connections", "idle", {"connections": 5000}, same_client=True),
     **KAFKA_CLIENT,
     **SQS_CLIENT,
+    **REDIS_CLIENT,
 }
 
 PEERS = {
@@ -120,4 +136,5 @@ PEERS = {
         "sqs",
         warm_up=("sqs-shared", "sqs-batch"),
     ),
+    "redis": Peer(f"Redis {install.REDIS_VERSION}", brokers.redis, tuple(REDIS_CLIENT), "redis"),
 }

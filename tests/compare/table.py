@@ -4,7 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.compare.measure import Result
+
+@dataclass(frozen=True)
+class Result:
+    rate: float | None
+    """Messages per second, or None if the workload sends none."""
+    p50_s: float | None
+    p99_s: float | None
+    cpu_s: float | None
+    """Per message, summed over all nodes."""
+    memory_bytes: float
+    """Per node."""
+    cores: float = 0
+    """CPU time per second, summed over all nodes."""
 
 
 @dataclass(frozen=True)

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.compare import brokers, table
-from tests.compare.measure import Result, measure
+from tests.compare import brokers, install, table
+from tests.compare.measure import measure
 from tests.compare.plan import WORKLOADS
 from tests.compare.processes import Processes
+from tests.compare.table import Result
 
 pytestmark = pytest.mark.verify
 PYTHON = Path(sys.executable)
@@ -54,6 +55,15 @@ def test_kafka_workload_runs_on_plait(cluster, name, options):
 @pytest.mark.parametrize("name", ["sqs-send", "sqs-shared", "sqs-batch"])
 def test_sqs_workload_runs_on_plait(cluster, name):
     (result,) = measure(PYTHON, [(cluster, "sqs")], WORKLOADS[name], rounds=1, round_s=0.1)
+    assert min(result.rate, result.cpu_s, result.p50_s) > 0
+
+
+@pytest.mark.parametrize(("name", "options"), [("redis-xadd-50", {}), ("redis-xrange-1m", {"entries": 20_000})])
+def test_redis_workload_runs_on_plait(cluster, name, options):
+    if not (install.cache() / "redis").exists():
+        pytest.skip("needs redis-benchmark, which scripts/compare --peers redis installs")
+    workload = replace(WORKLOADS[name], options=WORKLOADS[name].options | options)
+    (result,) = measure(PYTHON, [(cluster, "redis")], workload, rounds=1, round_s=0.1)
     assert min(result.rate, result.cpu_s, result.p50_s) > 0
 
 
