@@ -64,9 +64,9 @@ class Box:
         self.disk = disk
         self.node_id = 0
         """0 until an id is assigned."""
-        self._reservations = [reserve_port() for _ in range(6)]
+        self._reservations = [reserve_port() for _ in range(7)]
         addresses = (f"127.0.0.1:{each.getsockname()[1]}" for each in self._reservations)
-        self.native, self.peer, self.http, self.amqp, self.kafka, self.sqs = addresses
+        self.native, self.peer, self.http, self.amqp, self.kafka, self.sqs, self.redis = addresses
         self.proxy = ""
         """The advertised peer address. See Wires."""
         self.busy = False

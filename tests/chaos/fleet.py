@@ -80,7 +80,8 @@ class Fleet:
 
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
-        return [*self._flags, "--http", box.http, "--amqp", box.amqp, "--kafka", box.kafka, "--sqs", box.sqs]
+        gateways = ["--amqp", box.amqp, "--kafka", box.kafka, "--sqs", box.sqs, "--redis", box.redis]
+        return [*self._flags, "--http", box.http, *gateways]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""

@@ -78,6 +78,8 @@ class Judge:
         await world.kafka.check(self._tell)
         self._begin("SQS:")
         await world.sqs.check(self._tell)
+        self._begin("Redis:")
+        await world.redis.check(self._tell)
         world.emptied.set()
         self._begin("clients do not leave")
         for machine in world.machines:
@@ -134,7 +136,7 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.wishes.dead_name)
             await client.delete(world.amqp.name)
             await client.delete(world.kafka.name)
-            for name in world.sqs.names:
+            for name in (*world.sqs.names, world.redis.name):
                 await client.delete(name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)

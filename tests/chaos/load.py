@@ -5,6 +5,7 @@
     amqp      see amqp_load.py
     kafka     see kafka_load.py
     sqs       see sqs_load.py
+    redis     see redis_load.py
 
 Each round has its own topic and queue, which bounds the size of the ledgers.
 """
@@ -24,6 +25,7 @@ from plait.wire.errors import PlaitError
 from tests.chaos.amqp_load import AmqpLoad
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KafkaLoad
+from tests.chaos.redis_load import RedisLoad
 from tests.chaos.sqs_load import SqsLoad
 from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
 from tests.history.group_ledger import Sharing
@@ -130,6 +132,7 @@ class Round:
         self.amqp = AmqpLoad(f"amqp-{number}", events)
         self.sqs = SqsLoad(f"sqs-{number}", events)
         self.kafka = KafkaLoad(f"kafka-{number}", events)
+        self.redis = RedisLoad(f"redis-{number}", events)
         self.processed: dict[int, int] = {}
         self.grown = 0
         self.sharing = Sharing(events.break_promise)

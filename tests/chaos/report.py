@@ -28,6 +28,7 @@ class Report:
     amqp_confirmed: int = 0
     kafka_confirmed: int = 0
     sqs_confirmed: int = 0
+    redis_confirmed: int = 0
     skipped: dict[str, str] = field(default_factory=dict)
     """Kinds of faults that cannot be done here, and why not."""
     seconds: float = 0.0
@@ -58,6 +59,7 @@ class Report:
             ("AMQP messages confirmed and acked", self.amqp_confirmed),
             ("Kafka records confirmed and read", self.kafka_confirmed),
             ("SQS messages sent and received", self.sqs_confirmed),
+            ("Redis entries added and acked", self.redis_confirmed),
             ("lost", sum("is lost" in one or "is gone" in one for one in broken)),
             ("doubled", sum("stands at" in one for one in broken)),
             ("other promises broken", sum("is lost" not in one and "stands at" not in one for one in broken)),

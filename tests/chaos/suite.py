@@ -122,6 +122,7 @@ class Chaos:
             world.amqp.start(clients, [box.amqp for box in fleet.founders])
             world.kafka.start(clients, [box.kafka for box in fleet.founders])
             world.sqs.start(clients, [box.sqs for box in fleet.founders])
+            world.redis.start(clients, [box.redis for box in fleet.founders])
             await self._served(trio.current_time(), "the beginning of a round")
             await self._measure(QUIET, partial(trio.sleep, QUIET_S))
             until = min(self._faults, self._struck + self._round_faults)
@@ -142,6 +143,7 @@ class Chaos:
         report.amqp_confirmed += len(world.amqp.confirmed)
         report.kafka_confirmed += len(world.kafka.confirmed)
         report.sqs_confirmed += len(world.sqs.confirmed)
+        report.redis_confirmed += len(world.redis.confirmed)
         report.processed += len(world.queue._done)
         report.operations += values + len(world.queue._done)
 

@@ -1,0 +1,165 @@
+"""The Redis load of one round: two redis-py writers, a reader, and two consumers in one group, on one stream.
+
+A writer never repeats an XADD, so an entry that is stored twice was duplicated by the broker. The consumers claim
+the entries whose delivery or XACK was lost with a connection.
+"""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import redis
+import trio
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from tests.chaos.events import Events
+
+PAUSE_S = 0.05
+"""Between two entries of a writer, and before a client moves to the next node."""
+BLOCK_MS = 500
+CLAIM_IDLE_MS = 2_000
+GROUP = "workers"
+RETRIABLE = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError)
+
+Entry = tuple[tuple[int, ...], bytes]
+"""An ID as two numbers, and the value of the entry's only field."""
+
+
+class RedisLoad:
+    def __init__(self, name: str, events: Events) -> None:
+        self.name = name
+        """The stream's key."""
+        self.confirmed: set[Entry] = set()
+        self._sent: set[bytes] = set()
+        self._read: list[Entry] = []
+        self._delivered: set[Entry] = set()
+        self._acked: set[bytes] = set()
+        self._last_read_id = b"0"
+        self._numbers = itertools.count()
+        self._events = events
+        self._addresses: Sequence[str] = ()
+        self._stop_writing, self._stop = threading.Event(), threading.Event()
+        self._writers_ended = [trio.Event(), trio.Event()]
+
+    def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
+        self._addresses = addresses
+        for first, ended in enumerate(self._writers_ended):
+            nursery.start_soon(self._run, self._write, first, self._stop_writing, ended)
+        readers = self._follow, partial(self._consume, "one"), partial(self._consume, "two")
+        for first, work in enumerate(readers):
+            nursery.start_soon(self._run, work, first, self._stop, trio.Event())
+
+    async def check(self, tell: Callable[[str], None]) -> None:
+        """Stop writing, and compare what each client saw with the final stream. `tell` gets the progress."""
+        self._stop_writing.set()
+        tell("writers wait for responses")
+        for ended in self._writers_ended:
+            await ended.wait()
+        while True:
+            try:
+                stored, pending = await trio.to_thread.run_sync(self._inspect, abandon_on_cancel=True)
+            except RETRIABLE as error:
+                tell(f"the stream cannot be read: {error}")
+            else:
+                if stored == self._read and set(stored) == self._delivered and not pending:
+                    break
+                seen = f"XREAD returned {len(self._read)} and XREADGROUP {len(self._delivered)}"
+                tell(f"the stream has {len(stored)} entries, {pending} of them pending; {seen}")
+            await trio.sleep(PAUSE_S)
+        self._stop.set()
+        self._check_stream(stored)
+
+    def _check_stream(self, stored: list[Entry]) -> None:
+        violate = self._events.break_promise
+        if missing := self.confirmed - set(stored):
+            violate(f"the Redis entry {min(missing)} is lost, as one of {len(missing)} confirmed entries")
+        first_ids: dict[bytes, tuple[int, ...]] = {}
+        for entry_id, value in stored:
+            if first_ids.setdefault(value, entry_id) != entry_id:
+                violate(f"the Redis entry {value!r} stands at {first_ids[value]} and {entry_id}")
+        if unknown := first_ids.keys() - self._sent:
+            violate(f"the Redis stream has {min(unknown)!r}, which was never added")
+        for (before, _), (after, _) in itertools.pairwise(stored):
+            if before >= after:
+                violate(f"the Redis ID {after} follows {before}")
+        if not self.confirmed:
+            violate("no XADD was confirmed")
+
+    async def _run(
+        self, work: Callable[[redis.Redis], None], first: int, stop: threading.Event, ended: trio.Event
+    ) -> None:
+        """Run `work` in a thread, and move to the next node after an error that a client would retry."""
+        try:
+            for address in itertools.islice(itertools.cycle(self._addresses), first, None):
+                if stop.is_set():
+                    break
+                try:
+                    await trio.to_thread.run_sync(_connected, work, address, abandon_on_cancel=True)
+                except RETRIABLE as error:
+                    self._events.reached(f"Redis {type(error).__name__}")
+                    self._events.note("redis", address, repr(error))
+                    await trio.sleep(PAUSE_S)
+                except redis.RedisError as error:
+                    self._events.break_promise(f"a Redis client got an error that it does not retry: {error!r}")
+                    break
+        finally:
+            stop.set()
+            ended.set()
+
+    def _write(self, client: redis.Redis) -> None:
+        while not self._stop_writing.wait(PAUSE_S):
+            value = f"{self.name}/{next(self._numbers)}".encode()
+            self._sent.add(value)
+            fields = {b"value": value}
+            self.confirmed.add(_entry(client.xadd(self.name, fields), fields))
+
+    def _follow(self, client: redis.Redis) -> None:
+        while not self._stop.is_set():
+            for _, entries in client.xread({self.name: self._last_read_id}, block=BLOCK_MS):
+                self._read += itertools.starmap(_entry, entries)
+                self._last_read_id = entries[-1][0]
+
+    def _consume(self, consumer: str, client: redis.Redis) -> None:
+        try:
+            client.xgroup_create(self.name, GROUP, "0", mkstream=True)
+        except redis.ResponseError as error:
+            if not str(error).startswith("BUSYGROUP"):
+                raise
+        while not self._stop.is_set():
+            acked_before = self._acked.copy()
+            _, entries, _ = client.xautoclaim(self.name, GROUP, consumer, CLAIM_IDLE_MS)
+            for _, new in client.xreadgroup(GROUP, consumer, {self.name: ">"}, count=10, block=BLOCK_MS):
+                entries += new
+            self._delivered.update(itertools.starmap(_entry, entries))
+            ids = {entry_id for entry_id, _ in entries}
+            if again := ids & acked_before:
+                what = f"the Redis entry {min(again)!r} was delivered after its XACK was confirmed"
+                trio.from_thread.run_sync(self._events.break_promise, what)
+            if ids:
+                client.xack(self.name, GROUP, *ids)
+                self._acked |= ids
+
+    def _inspect(self) -> tuple[list[Entry], int]:
+        """Return the stream's entries and the number of pending ones."""
+        with _connect(self._addresses[0]) as client:
+            entries = list(itertools.starmap(_entry, client.xrange(self.name)))
+            return entries, client.xpending(self.name, GROUP)["pending"]
+
+
+def _connect(address: str) -> redis.Redis:
+    """redis-py would repeat an XADD whose response is lost, so its retries are off."""
+    options = {"socket_connect_timeout": 2, "socket_timeout": 10, "retry": Retry(NoBackoff(), 0), "protocol": 2}
+    return redis.Redis.from_url(f"redis://{address}", **options)
+
+
+def _connected(work: Callable[[redis.Redis], None], address: str) -> None:
+    with _connect(address) as client:
+        work(client)
+
+
+def _entry(entry_id: bytes, fields: dict[bytes, bytes]) -> Entry:
+    return tuple(map(int, entry_id.split(b"-"))), fields[b"value"]
