@@ -59,6 +59,7 @@ class BrokerProcess:
         amqp: str = "",
         kafka: str = "",
         sqs: str = "",
+        redis: str = "",
     ) -> None:
         self.process = process
         self.address = address
@@ -66,6 +67,7 @@ class BrokerProcess:
         self.amqp_address = amqp
         self.kafka_address = kafka
         self.sqs_address = sqs
+        self.redis_address = redis
         self._log = log
 
     def assert_runs(self) -> None:
@@ -77,7 +79,9 @@ class BrokerProcess:
 class PlaitBroker:
     """The value of the `plait_broker` fixture: a broker address and an empty namespace."""
 
-    def __init__(self, address: str, namespace: str, amqp: str = "", kafka: str = "", sqs: str = "") -> None:
+    def __init__(
+        self, address: str, namespace: str, amqp: str = "", kafka: str = "", sqs: str = "", redis: str = ""
+    ) -> None:
         self.address = address
         """The native protocol's address, as "host:port"."""
         self.namespace = namespace
@@ -86,7 +90,8 @@ class PlaitBroker:
         """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
         self._kafka_address = kafka
         self._sqs_address = sqs
-        self._used_default_namespace = False
+        self._redis_address = redis
+        self._used_default_namespace = self._used_redis = False
 
     @property
     def kafka_address(self) -> str:
@@ -99,6 +104,12 @@ class PlaitBroker:
         """The endpoint for SQS and SNS clients. They use the default namespace, which is emptied afterwards."""
         self._used_default_namespace = True
         return f"http://{self._sqs_address}"
+
+    @property
+    def redis_url(self) -> str:
+        """The URL for Redis clients. They use the default namespace, which is emptied afterwards."""
+        self._used_default_namespace = self._used_redis = True
+        return f"redis://{self._redis_address}"
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""
@@ -140,10 +151,12 @@ def plait_broker(plait_broker_process: BrokerProcess) -> Iterator[PlaitBroker]:
     plait_broker_process.assert_runs()
     namespace = f"test-{os.urandom(6).hex()}"
     process = plait_broker_process
-    gateways = process.amqp_address, process.kafka_address, process.sqs_address
+    gateways = process.amqp_address, process.kafka_address, process.sqs_address, process.redis_address
     yield (broker := PlaitBroker(plait_broker_process.address, namespace, *gateways))
     plait_broker_process.assert_runs()
     _clean_up(plait_broker_process.address, namespace)
+    if broker._used_redis:
+        _flush_redis(process.redis_address)
     if broker._used_default_namespace:
         _clean_up(plait_broker_process.address, "")
 
@@ -160,7 +173,7 @@ def _start(folder: Path) -> BrokerProcess:
     path = os.pathsep.join(part for part in (home, os.environ.get("PYTHONPATH", "")) if part)
     options = ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready)]
     options += ["--amqp", "127.0.0.1:0", "--max-record-bytes", "1MiB"]  # AMQP would raise the default
-    options += ["--kafka", "127.0.0.1:0", "--sqs", "127.0.0.1:0"]
+    options += ["--kafka", "127.0.0.1:0", "--sqs", "127.0.0.1:0", "--redis", "127.0.0.1:0"]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *options],
@@ -177,9 +190,8 @@ def _start(folder: Path) -> BrokerProcess:
             raise RuntimeError(f"the broker for the tests did not start (code {code}):\n{_tail(log)}")
         time.sleep(READY_POLL_S)
     addresses = json.loads(ready.read_text())
-    return BrokerProcess(
-        process, addresses["native"], log, addresses["amqp"], addresses["kafka"], addresses["sqs"]
-    )
+    gateways = (addresses[name] for name in ("amqp", "kafka", "sqs", "redis"))
+    return BrokerProcess(process, addresses["native"], log, *gateways)
 
 
 def _environment() -> dict[str, str]:
@@ -189,6 +201,19 @@ def _environment() -> dict[str, str]:
 
 def _tail(log: Path) -> str:
     return log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
+
+
+def _flush_redis(address: str) -> None:
+    """Delete all Redis keys. Strings are not topics, so the native protocol cannot delete them."""
+    import socket
+
+    from plait.client.address import parse_addresses
+
+    [target] = parse_addresses(address)
+    with socket.create_connection(target, CLEAN_UP_S) as connection, connection.makefile("rb") as replies:
+        connection.sendall(b"FLUSHALL\r\n")
+        if (reply := replies.readline()) != b"+OK\r\n":
+            raise RuntimeError(f"the broker at {address} answered FLUSHALL with {reply!r} during cleanup")
 
 
 def _clean_up(address: str, namespace: str) -> None:

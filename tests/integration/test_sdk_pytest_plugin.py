@@ -12,6 +12,7 @@ from pathlib import Path
 
 import boto3
 import pytest
+import redis
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import plait
@@ -140,3 +141,12 @@ def test_aws_clients_start_each_test_with_no_queues_or_topics(plait_broker: Plai
         assert not sns.list_topics()["Topics"]
         sqs.create_queue(QueueName="orders")
         sns.create_topic(Name="events")
+
+
+@pytest.mark.parametrize("run", [1, 2])
+@pytest.mark.parametrize("database", [0, 3])
+def test_redis_clients_start_each_test_with_no_keys(plait_broker: PlaitBroker, database: int, run: int) -> None:
+    with redis.Redis.from_url(plait_broker.redis_url, db=database) as client:
+        assert client.keys() == []
+        client.xadd("orders", {"data": "one"})
+        client.set("lock", "held")
