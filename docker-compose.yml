@@ -9,6 +9,7 @@
 # RabbitMQ clients use 127.0.0.1:5672, :5772 or :5872 on the host, and port 5672 of any node inside the network.
 # Kafka clients use 127.0.0.1:9092, :9192 or :9292 on the host, and port 19092 of any node inside the network.
 # SQS and SNS clients use 127.0.0.1:9324, :9424 or :9524 on the host, and port 9324 of any node inside the network.
+# Redis clients use 127.0.0.1:6379, :6479 or :6579 on the host, and port 6379 of any node inside the network.
 #
 # Clients are not authenticated, so the ports are published on loopback only. The default cluster secret is for
 # evaluation: set PLAIT_CLUSTER_SECRET in the environment or in .env to replace it.
@@ -44,6 +45,7 @@ x-settings: &settings
   PLAIT_KAFKA: 0.0.0.0:9092
   PLAIT_KAFKA_INTERNAL: 0.0.0.0:19092
   PLAIT_SQS: 0.0.0.0:9324
+  PLAIT_REDIS: 0.0.0.0:6379
   PLAIT_HTTP: 0.0.0.0:4152
   PLAIT_INSECURE: "true"
 
@@ -62,6 +64,7 @@ services:
       - "127.0.0.1:${NODE1_AMQP_PORT:-5672}:5672"
       - "127.0.0.1:${NODE1_KAFKA_PORT:-9092}:9092"
       - "127.0.0.1:${NODE1_SQS_PORT:-9324}:9324"
+      - "127.0.0.1:${NODE1_REDIS_PORT:-6379}:6379"
     volumes: ["node1:/data"]
 
   node2:
@@ -78,6 +81,7 @@ services:
       - "127.0.0.1:${NODE2_AMQP_PORT:-5772}:5672"
       - "127.0.0.1:${NODE2_KAFKA_PORT:-9192}:9092"
       - "127.0.0.1:${NODE2_SQS_PORT:-9424}:9324"
+      - "127.0.0.1:${NODE2_REDIS_PORT:-6479}:6379"
     volumes: ["node2:/data"]
 
   node3:
@@ -94,6 +98,7 @@ services:
       - "127.0.0.1:${NODE3_AMQP_PORT:-5872}:5672"
       - "127.0.0.1:${NODE3_KAFKA_PORT:-9292}:9092"
       - "127.0.0.1:${NODE3_SQS_PORT:-9524}:9324"
+      - "127.0.0.1:${NODE3_REDIS_PORT:-6579}:6379"
     volumes: ["node3:/data"]
 
 volumes:

@@ -2,7 +2,8 @@
 #
 # First set the image name below and the cluster secret in secret.yaml.
 # Clients connect to plait:4150 and discover the nodes as plait-N.plait-nodes.NAMESPACE.svc:4150.
-# RabbitMQ clients connect to plait:5672, Kafka clients to plait:9092, and SQS clients to http://plait:9324.
+# RabbitMQ clients connect to plait:5672, Kafka clients to plait:9092, SQS clients to http://plait:9324,
+# and Redis clients to plait:6379.
 # Any pod can connect without authentication (--insecure). Only Plait's own pods can reach the peer port.
 ---
 apiVersion: v1
@@ -33,6 +34,7 @@ spec:
     - {name: amqp, port: 5672, targetPort: amqp}
     - {name: kafka, port: 9092, targetPort: kafka}
     - {name: sqs, port: 9324, targetPort: sqs}
+    - {name: redis, port: 6379, targetPort: redis}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -60,6 +62,7 @@ spec:
         - {protocol: TCP, port: amqp}
         - {protocol: TCP, port: kafka}
         - {protocol: TCP, port: sqs}
+        - {protocol: TCP, port: redis}
         - {protocol: TCP, port: http}
     - from:
         - podSelector:
@@ -116,6 +119,7 @@ spec:
             - --kafka=0.0.0.0:9092
             - --advertise-kafka=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:9092
             - --sqs=0.0.0.0:9324
+            - --redis=0.0.0.0:6379
             - --http=0.0.0.0:4152
             # These three bootstrap the cluster; additional replicas join it
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
@@ -134,6 +138,7 @@ spec:
             - {name: amqp, containerPort: 5672}
             - {name: kafka, containerPort: 9092}
             - {name: sqs, containerPort: 9324}
+            - {name: redis, containerPort: 6379}
             - {name: peer, containerPort: 4151}
             - {name: http, containerPort: 4152}
           startupProbe:

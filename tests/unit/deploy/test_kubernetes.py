@@ -90,7 +90,8 @@ def test_initial_pods_bootstrap_and_later_pods_join() -> None:
 
 def test_listener_service_and_probe_ports_match() -> None:
     ports = {port["name"]: port["containerPort"] for port in CONTAINER["ports"]}
-    assert ports == {"native": 4150, "amqp": 5672, "kafka": 9092, "sqs": 9324, "peer": 4151, "http": 4152}
+    gateways = {"amqp": 5672, "kafka": 9092, "sqs": 9324, "redis": 6379}
+    assert ports == gateways | {"native": 4150, "peer": 4151, "http": 4152}
     told = dict(argument.removeprefix("--").split("=", 1) for argument in CONTAINER["args"] if "=" in argument)
     for name, port in ports.items():
         assert told[name] == f"0.0.0.0:{port}"
@@ -116,7 +117,7 @@ def test_selectors_match_the_same_pods() -> None:
 
 def test_peer_port_is_restricted_to_cluster_pods() -> None:
     anyone, nodes = named("NetworkPolicy")["spec"]["ingress"]
-    assert [port["port"] for port in anyone["ports"]] == ["native", "amqp", "kafka", "sqs", "http"]
+    assert [port["port"] for port in anyone["ports"]] == ["native", "amqp", "kafka", "sqs", "redis", "http"]
     assert [port["port"] for port in nodes["ports"]] == ["peer"]
     assert nodes["from"] == [{"podSelector": {"matchLabels": LABELS}}]
 
