@@ -9,10 +9,10 @@ import itertools
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 
 import trio
-from confluent_kafka import Consumer, KafkaError, Message, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
 
 from tests.chaos.events import Events
 
@@ -91,6 +91,7 @@ class KafkaLoad:
         group = {"group.id": f"{self.name}-{protocol}", "group.protocol": protocol}
         group |= {"auto.offset.reset": "earliest", "allow.auto.create.topics": True}
         with closing(Consumer(settings | group)) as consumer:
+            self._bootstrap(consumer)
             consumer.subscribe([self.name])
             while not self._stop_consuming.is_set():
                 if (record := consumer.poll(PAUSE_S)) is None:
@@ -99,3 +100,14 @@ class KafkaLoad:
                     self._events.reached(f"Kafka {error.name()}")
                 else:
                     self._received[protocol].add((record.value(), (record.partition(), record.offset())))
+
+    def _bootstrap(self, consumer: Consumer) -> None:
+        """Wait until the consumer knows the topic.
+
+        librdkafka closes its bootstrap connections after the first Metadata response. A classic consumer that is
+        waiting for the topic's metadata at that moment does not ask again, and so does not join its group.
+        """
+        while not self._stop_consuming.wait(PAUSE_S):
+            with suppress(KafkaException):
+                if consumer.list_topics(self.name, timeout=2).topics[self.name].partitions:
+                    return
