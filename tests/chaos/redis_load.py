@@ -24,6 +24,8 @@ BLOCK_MS = 500
 CLAIM_IDLE_MS = 2_000
 GROUP = "workers"
 RETRIABLE = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError)
+UNKNOWN_OUTCOME = "[outcome_unknown]"
+"""The end of an ERR reply to a command that may have been applied."""
 
 Entry = tuple[tuple[int, ...], bytes]
 """An ID as two numbers, and the value of the entry's only field."""
@@ -62,7 +64,7 @@ class RedisLoad:
         while True:
             try:
                 stored, pending = await trio.to_thread.run_sync(self._inspect, abandon_on_cancel=True)
-            except RETRIABLE as error:
+            except redis.RedisError as error:
                 tell(f"the stream cannot be read: {error}")
             else:
                 if stored == self._read and set(stored) == self._delivered and not pending:
@@ -92,20 +94,20 @@ class RedisLoad:
     async def _run(
         self, work: Callable[[redis.Redis], None], first: int, stop: threading.Event, ended: trio.Event
     ) -> None:
-        """Run `work` in a thread, and move to the next node after an error that a client would retry."""
+        """Run `work` in a thread, and move to the next node after an error."""
         try:
             for address in itertools.islice(itertools.cycle(self._addresses), first, None):
                 if stop.is_set():
                     break
                 try:
                     await trio.to_thread.run_sync(_connected, work, address, abandon_on_cancel=True)
-                except RETRIABLE as error:
-                    self._events.reached(f"Redis {type(error).__name__}")
-                    self._events.note("redis", address, repr(error))
-                    await trio.sleep(PAUSE_S)
                 except redis.RedisError as error:
-                    self._events.break_promise(f"a Redis client got an error that it does not retry: {error!r}")
-                    break
+                    if not _is_transient(error):
+                        self._events.break_promise(f"a Redis client got an error that no fault explains: {error}")
+                        break
+                    self._events.reached(f"Redis {type(error).__name__}")
+                    self._events.note("redis", address, error)
+                    await trio.sleep(PAUSE_S)
         finally:
             stop.set()
             ended.set()
@@ -148,6 +150,10 @@ class RedisLoad:
         with _connect(self._addresses[0]) as client:
             entries = list(itertools.starmap(_entry, client.xrange(self.name)))
             return entries, client.xpending(self.name, GROUP)["pending"]
+
+
+def _is_transient(error: redis.RedisError) -> bool:
+    return isinstance(error, RETRIABLE) or str(error).endswith(UNKNOWN_OUTCOME)
 
 
 def _connect(address: str) -> redis.Redis:
