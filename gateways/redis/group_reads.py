@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from dataclasses import dataclass
 from functools import partial
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -13,7 +14,7 @@ from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.group_access import GroupAccess, missing_text
 from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
-from gateways.redis.session import Request
+from gateways.redis.session import Context, Request
 from gateways.redis.stream_ids import format_id, parse_id
 from gateways.redis.table import Command, Handlers
 from node.broker.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
@@ -42,6 +43,13 @@ class _Source:
         return [[*delivery_reply(each), each.idle_ms, each.earlier_deliveries] for each in deliveries]
 
 
+class _BlockedReads:
+    """Equal blocked reads on a node take turns, so that an entry wakes only the one that blocked first."""
+
+    def __init__(self, _: Context) -> None:
+        self.locks: WeakValueDictionary[tuple[object, ...], trio.StrictFIFOLock] = WeakValueDictionary()
+
+
 async def read_group(request: Request) -> Reply:
     name, read, block_ms, streams = _parse(request.args)
     sources, half = [], len(streams) // 2
@@ -53,11 +61,27 @@ async def read_group(request: Request) -> Reply:
             sources.append(_Source(access, _parse_position(position)))
     clock = request.session.env.clock
     deadline_s = clock.monotonic_ns() / 1e9 + (block_ms / 1_000 if block_ms else float("inf"))
-    while not (found := await _read_all(sources, read)):
-        left_s = deadline_s - clock.monotonic_ns() / 1e9
-        if block_ms is None or not request.may_block or left_s <= 0 or not await _wait(sources, left_s):
-            return NULL_ARRAY
-    return found
+
+    def left_s() -> float:
+        return max(0.0, deadline_s - clock.monotonic_ns() / 1e9)
+
+    if (found := await _read_all(sources, read)) or block_ms is None or not request.may_block:
+        return found or NULL_ARRAY
+    locks = request.session.shared(_BlockedReads).locks
+    turn = locks.setdefault((request.session.database, name, read.min_idle_ms, *streams), trio.StrictFIFOLock())
+    queued = turn.locked()
+    with trio.move_on_after(left_s()) as waiting:
+        await turn.acquire()
+    if waiting.cancelled_caught:
+        return NULL_ARRAY
+    try:
+        while queued or (left_s() and await _wait(sources, left_s())):
+            if found := await _read_all(sources, read):
+                return found
+            queued = False
+        return NULL_ARRAY
+    finally:
+        turn.release()
 
 
 def delivery_reply(delivery: Delivery) -> Reply:

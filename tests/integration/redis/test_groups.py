@@ -100,6 +100,19 @@ def test_blocked_read_wakes(broker, client, key, event):
                 blocked.result()
 
 
+def test_blocked_reads_are_served_in_arrival_order(client, key):
+    fill(client, key, 0)
+    with ThreadPoolExecutor() as pool:
+        blocked = []
+        for name in "abcd":
+            blocked.append(pool.submit(read, client, key, name, count=1, block=20_000))
+            wait_until(lambda: len(client.xinfo_consumers(key, "g")) == len(blocked))
+        assert read(client, key, "e", block=10) == []
+        for entry_id in "1234":
+            client.xadd(key, {"n": entry_id}, id=entry_id)
+        assert [each.result() for each in blocked] == [[1], [2], [3], [4]]
+
+
 def test_missing_group_fails_a_read_before_any_stream_delivers(client, key):
     fill(client, key, 1)
     with pytest.raises(ResponseError, match=f"NOGROUP No such key '{key}x' or consumer group 'g' in XREADGROUP"):
