@@ -10,11 +10,13 @@ import json
 import shutil
 import socket
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from tests.compare import install
 from tests.compare.processes import CompareFailed, Processes
-from tests.conformance.suite import Results
+from tests.conformance.suite import Results, listed_exceptions
+from tests.conformance.tcl_suite import TclSuite
 
 
 def run_isolated(protocol: str, suite: str, broker: str, python: Path, pattern: str, folder: Path) -> Results:
@@ -31,9 +33,12 @@ def _main(protocol: str, suite: str, broker: str, python: str, pattern: str, fol
         raise CompareFailed("this is not a new network namespace. Run scripts/conformance instead.")
     install.run("ip", "link", "set", "lo", "up")
     plan = importlib.import_module(f"tests.conformance.{protocol}")
+    tests = plan.SUITES[suite]
+    if broker == "plait" and isinstance(tests, TclSuite):
+        tests = replace(tests, skipped=tuple(listed_exceptions(suite)))
     with Processes(Path(folder, "broker")) as brokers, Processes(Path(folder, "client")) as clients:
         (plan.start_plait if broker == "plait" else plan.start_peer)(brokers)
-        results = plan.SUITES[suite].run(clients, Path(python), pattern)
+        results = tests.run(clients, Path(python), pattern)
     Path(folder, "results.json").write_text(json.dumps(results, indent=1))
 
 

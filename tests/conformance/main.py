@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -14,10 +13,9 @@ from tests.compare.processes import CompareFailed
 from tests.conformance import amqp, kafka, redis, sqs
 from tests.conformance.isolated import run_isolated
 from tests.conformance.sources import conformance_cache, digest, venv
-from tests.conformance.suite import PASSED, SKIPPED, Results
+from tests.conformance.suite import PASSED, SKIPPED, Results, listed_exceptions
 
 PROTOCOLS = {"amqp": amqp, "kafka": kafka, "redis": redis, "sqs": sqs}
-EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
 MESSAGE_CHARACTERS = 200
 
 
@@ -68,8 +66,7 @@ def check(name: str, python: Path, options: argparse.Namespace) -> tuple[str, bo
     plait = {} if options.peer_only else run("plait", options.k)
     if options.k and not options.peer_only:
         peer = {test: peer[test] for test, (outcome, _) in plait.items() if test in peer and outcome != SKIPPED}
-    exceptions = tomllib.loads(EXCEPTIONS.read_text()).get(name, {})
-    found = {} if options.peer_only else differences(peer, plait, exceptions)
+    found = {} if options.peer_only else differences(peer, plait, listed_exceptions(name))
     for test, reason in found.items():
         outcome, message = plait.get(test, ("did not run", ""))
         detail = reason or f"{outcome}: {' '.join(message.split())[:MESSAGE_CHARACTERS]}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from xml.etree import ElementTree
@@ -55,6 +56,11 @@ class Suite:
         if not report.exists():
             raise processes.failure("the suite wrote no report")
         return read_junit(ElementTree.parse(report).getroot())
+
+
+def listed_exceptions(suite: str) -> dict[str, str]:
+    """Map name patterns of the tests that cannot pass on Plait to the reasons."""
+    return tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text()).get(suite, {})
 
 
 def read_junit(element: ElementTree.Element, prefix: str = "") -> Results:
