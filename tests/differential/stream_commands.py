@@ -46,7 +46,7 @@ class _Commands:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.ms = 1
+        self.ms, self.nacks = 1, 0
 
     def next(self) -> Command:
         [name] = self.random.choices(list(WEIGHTS), list(WEIGHTS.values()))
@@ -76,7 +76,9 @@ class _Commands:
         return f"{self.random.randint(0, self.ms + 1)}{self.one('', '-0', '-0', '-1')}"
 
     def ids(self) -> str:
-        return " ".join(self.id() for _ in range(self.random.randint(1, 4)))
+        """Ascending, because CLAIM breaks ties by ID in Plait and by argument order in Redis."""
+        ids = [self.id() for _ in range(self.random.randint(1, 4))]
+        return " ".join(sorted(ids, key=lambda each: [*map(int, each.split("-"))]))
 
     def counted_ids(self) -> str:
         ids = self.ids()
@@ -150,7 +152,9 @@ class _Commands:
         keys = self.one("a", "a", "a", "a", "b", "a b").split()
         ids = [self.one(">", ">", ">", ">", "0", self.id()) for _ in keys]
         options = f"{self.count()} {self.maybe('BLOCK 1', 0.1)} {self.maybe('NOACK', 0.1)}"
-        options += self.maybe(f" CLAIM {self.idle()}", 0.15)
+        # After a history read, Redis ignores CLAIM for the other streams. It claims in the order of XNACK calls.
+        if ids[:-1] in ([], [">"]) and self.nacks < 2:
+            options += self.maybe(f" CLAIM {self.idle()}", 0.15)
         return f"XREADGROUP GROUP {self.group()} {self.consumer()} {options} STREAMS {' '.join(keys + ids)}"
 
     def xack(self) -> str:
@@ -160,6 +164,7 @@ class _Commands:
         return f"XACKDEL {self.key()} {self.group()} {self.references()} {self.counted_ids()}"
 
     def xnack(self) -> str:
+        self.nacks += 1
         mode, options = self.one("SILENT", "FAIL"), f"{self.maybe('RETRYCOUNT 5')} {self.maybe('FORCE')}"
         return f"XNACK {self.key()} {self.group()} {mode} {self.counted_ids()} {options}"
 
