@@ -10,7 +10,7 @@ from tests.conformance.sources import Source
 from tests.conformance.suite import Suite
 from tests.conformance.tcl_suite import TclSuite
 
-PEER = "Redis 8.8.0"
+PEER = f"Redis {install.REDIS_VERSION}"
 HOST, PORT = "127.0.0.1", 6379
 REDIS_PY = Source("PyPI", "redis", "8.2.1")
 REDIS = Source("Debian", "redis", "5:8.0.2-3+deb13u3")
@@ -37,11 +37,11 @@ SUITES = {
 
 
 def install_peer() -> None:
-    install._conda("redis", "redis-server", "8.8.0")
+    install.redis()
 
 
 def start_peer(processes: Processes, port: int = PORT) -> None:
-    processes.spawn(install.cache() / "redis/bin/redis-server", "--bind", HOST, "--port", port, "--save", "")
+    processes.spawn(install.redis() / "bin/redis-server", "--bind", HOST, "--port", port, "--save", "")
     brokers.wait_for_ports(processes, [port])
 
 
