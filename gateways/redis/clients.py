@@ -130,6 +130,7 @@ def _describe(session: Session) -> str:
         "multi": len(transaction.requests) if transaction else -1,
         "qbuf": session.buffered_bytes,
         "omem": session.write_buffer.size_bytes,
+        "cmd": session.last_command.lower().replace(" ", "|") or "NULL",
         "user": session.login.principal.user or "default",
         "resp": session.protocol,
         "lib-name": names.library,

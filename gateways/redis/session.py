@@ -18,7 +18,7 @@ from gateways.redis import limits
 from gateways.redis.errors import RedisError, translate
 from gateways.redis.metrics import Counters
 from gateways.redis.parser import Parsed, Parser, ProtocolError
-from gateways.redis.replies import Reply, Status, encode
+from gateways.redis.replies import Push, Reply, Several, Status, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
 from node.broker.auth import Login
@@ -58,7 +58,7 @@ class Context:
 class Request:
     """A command, from the start of its handler until its reply is sent."""
 
-    __slots__ = ("args", "cancel", "command", "may_block", "output", "session", "size_bytes")
+    __slots__ = ("args", "cancel", "command", "may_block", "output", "pushed", "session", "size_bytes")
 
     def __init__(self, session: Session, args: list[bytes], size_bytes: int) -> None:
         self.session = session
@@ -68,6 +68,8 @@ class Request:
         self.may_block = True
         self.cancel: Callable[[], None] | None = None
         self.output: bytes | None = None
+        self.pushed = False
+        """Whether the reply is a pub/sub event, which CLIENT REPLY does not suppress."""
 
     @property
     def broker(self) -> BrokerSession:
@@ -115,6 +117,7 @@ class Session:
         self.transaction: Transaction | None = None
         self.replies_to_drop: float = 0
         """Set by CLIENT REPLY."""
+        self.last_command = ""
         self.logged_in = self.established = self.closing = self.reading_paused = False
         self.throttle_ms = self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
@@ -176,11 +179,12 @@ class Session:
         try:
             while True:
                 while running and (output := running[0].output) is not None:
-                    self._held_bytes -= running.popleft().size_bytes
+                    request = running.popleft()
+                    self._held_bytes -= request.size_bytes
+                    if not self.replies_to_drop or request.pushed:
+                        self.write_buffer.append((output,))
                     if self.replies_to_drop:
                         self.replies_to_drop -= 1
-                    else:
-                        self.write_buffer.append((output,))
                     if self.deferred:
                         self.write_buffer.append((bytes(self.deferred),))
                         self.deferred.clear()
@@ -352,6 +356,7 @@ class Session:
             return True
         self._waiting.popleft()
         self._running.append(request)
+        self.last_command = command.name
         if self.transaction is not None and command.name not in NEVER_QUEUED:
             self._reply(request, QUEUED)
         else:
@@ -418,6 +423,7 @@ class Session:
         request.cancel = None
         if self.closing:
             return
+        request.pushed = type(reply) in (Push, Several)
         try:
             request.output = encode(reply, self.protocol)
         except Exception as error:  # a value that is not a reply is a bug

@@ -39,6 +39,7 @@ def exchange(broker, data):
             ["+OK", "-ERR unknown command 'NOPE'", "-EXECABORT Transaction discarded because of previous errors."],
         ),
         (b"CLIENT SETNAME a\nMULTI\nRESET\nCLIENT GETNAME", ["+OK", "+OK", "+RESET", "$-1"]),
+        (b"CLIENT REPLY OFF\nUNSUBSCRIBE\nCLIENT REPLY ON", ["*3", "$11", "unsubscribe", "$-1", ":0", "+OK"]),
         (b"CLIENT REPLY SKIP\nECHO a\nPING\nCLIENT REPLY OFF\nPING\nCLIENT REPLY ON", ["+PONG", "+OK"]),
     ],
 )
@@ -65,6 +66,7 @@ def test_server_describes_itself(client):
 
 
 def test_client_list_and_kill(broker, client, key):
+    assert client.client_info()["cmd"] == "client|info"
     with broker.client(client_name=key, db=2) as other:
         number = other.client_id()
         assert other.client_info()["db"] == 2
