@@ -9,8 +9,10 @@ from pathlib import Path
 
 from tests.compare.processes import Processes
 from tests.conformance.sources import Source
-from tests.conformance.suite import FAILED, PASSED, SKIPPED, TEST_TIMEOUT_S, Results
+from tests.conformance.suite import FAILED, PASSED, SKIPPED, Results
 
+TEST_TIMEOUT_S = 300
+"""One test sends thousands of writes in turn, and Plait syncs each."""
 RESULT = re.compile(r"^\[(ok|err|skip|ignore)\]: (.*?)(?: \(\d+ ms\)| in tests/\S+\.tcl\n(.*))?$", re.MULTILINE)
 HUNG = re.compile(r"=> \(IN PROGRESS\) (.*)")
 OUTCOMES = {"ok": PASSED, "err": FAILED, "skip": SKIPPED, "ignore": SKIPPED}
