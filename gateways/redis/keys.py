@@ -9,11 +9,10 @@ from gateways.redis.errors import WRONG_TYPE, RedisError
 from gateways.redis.key_names import name_of
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
+from node.broker.streams import CREATED_BY_REDIS
 from plait.wire.errors import NotFound
 
 T = TypeVar("T")
-CREATED_BY_REDIS = "redis"
-"""The topic attribute that allows FLUSHALL to delete a stream, and SET to replace it."""
 STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}
 
 

@@ -25,14 +25,16 @@ from node.routing.rpc_client import RpcClient
 from node.routing.stream_appender import StreamAppenders
 from node.rpc.base import Rpc
 from node.rpc.streams import Page as Page
-from node.rpc.streams import TrimStreamRpc
+from node.rpc.streams import SetStreamIdRpc, TrimStreamRpc
 from plait.wire.batch import BatchLimits
 from plait.wire.checks import NO_KEY, too_large
-from plait.wire.errors import BatchInvalid, PlaitError, WrongKind
+from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
 
 T = TypeVar("T")
+CREATED_BY_REDIS = "redis"
+"""The topic attribute that allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
 
 
 class Streams:
@@ -69,6 +71,7 @@ class Streams:
         The local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
         """
         topic = self._find(name)
+        _check_ids_left(topic, append.id)
         size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)
         if size_bytes > (limit_bytes := record_limit_bytes(topic.settings, self._limits.max_record_bytes)):
             raise too_large("entry", size_bytes, limit_bytes)
@@ -79,6 +82,11 @@ class Streams:
             return self._appenders.add(group, append, size_bytes)
         added = self._appenders.add(group, append._replace(trim=None), size_bytes)
         return spawn_request(self._tasks, "append", self._trim_after(added, group, trim))
+
+    def set_id(self, name: str, request: SetStreamIdRpc) -> Promise[str]:
+        """Raises PlaitError. The local catalogue must know the topic."""
+        _check_ids_left(self._find(name), request.last_id)
+        return self.call(name, request)
 
     async def _trim_after(self, added: Promise[int], group: int, trim: Trim) -> int:
         entry_id = await added.wait()
@@ -93,3 +101,16 @@ class Streams:
         if len(topic.groups) != 1:
             raise WrongKind(f"{topic.name} has {len(topic.groups)} partitions, and a stream needs exactly one")
         return topic
+
+
+def may_exhaust_ids(entry_id: int | None) -> bool:
+    """Return whether an ID is in the last millisecond. Any lower ID leaves room for 2**64 entries."""
+    return entry_id is not None and entry_id | SEQUENCE_MAX == ID_MAX
+
+
+def _check_ids_left(topic: Topic, entry_id: int | None) -> None:
+    if may_exhaust_ids(entry_id) and CREATED_BY_REDIS not in (topic.settings.attributes or {}):
+        raise BadRequest(
+            f"an ID with the time {ID_MAX >> SEQUENCE_BITS} could leave no IDs for other publishers to "
+            f"{topic.name}, which Redis did not create; nothing was changed: use a lower ID"
+        )

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.requests import map_result
-from node.broker.streams import Append, Page, StreamInfo, Trim
+from node.broker.streams import Append, Page, StreamInfo, Trim, may_exhaust_ids
 from node.rpc.streams import DeleteEntriesRpc, DescribeStreamRpc, ReadStreamRpc, SetStreamIdRpc, TrimStreamRpc
 from replication.runtime.actor import Promise
 
 
 class SessionStreams:
-    """Removing entries needs the configure permission, like deleting a topic's records."""
+    """Removing entries or using up the IDs needs the configure permission, like deleting a topic's records."""
 
     def __init__(self, broker: Services, guard: Guard) -> None:
         self._broker = broker
         self._guard = guard
 
     def append(self, name: str, append: Append) -> Promise[int]:
-        if append.trim is not None:
+        if append.trim is not None or may_exhaust_ids(append.id):
             self._guard.key("configure", name)
         return self._broker.streams.append(self._guard.key("write", name), append)
 
@@ -47,4 +47,4 @@ class SessionStreams:
 
     def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
         request = SetStreamIdRpc(last_id, entries_added, max_deleted_id)
-        return self._broker.streams.call(self._guard.key("configure", name), request)
+        return self._broker.streams.set_id(self._guard.key("configure", name), request)

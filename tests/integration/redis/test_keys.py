@@ -152,6 +152,7 @@ def test_permissions(tmp_path):
             "SET readable b",
             "EXPIRE readable 0",
             "EXPIRE own-stream 0",
+            f"XADD own-stream {2**64 - 1}-{2**64 - 1} a b",
             "DEL own own-stream",
             "FLUSHALL",
         ):
