@@ -554,7 +554,7 @@ class Node:
 
     def _apply_catalogue_change(self, result: Result | None) -> None:
         self._catalogue_changed(result)
-        self.broker.keys.reconcile()
+        self.broker.keys.reconcile(result)
         if result is not None and isinstance(result.command, KeyCommand):
             self.metadata.broadcast_commit()  # the node that forwarded the command waits for it
             return

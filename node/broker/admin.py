@@ -13,6 +13,7 @@ from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import SubscriptionInfo, TopicInfo
 from node.broker.subscriptions import TopicSubscriptions
+from node.broker.visibility import CatalogueVisibility
 from node.coordinator.registry import coordinator_groups
 from node.metadata.service import Metadata
 from node.partition.describe import (
@@ -55,6 +56,7 @@ class TopicAdmin:
         partitioner: Partitioner,
         limits: BatchLimits,
         shared: TopicSubscriptions,
+        visibility: CatalogueVisibility,
     ) -> None:
         self._metadata = metadata
         self._resolver = resolver
@@ -65,6 +67,7 @@ class TopicAdmin:
         self._partitioner = partitioner
         self._limits = limits
         self._shared = shared
+        self._visibility = visibility
 
     def create(self, kind: str, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         """Create a topic or queue. Repeating the call is an error only if the settings differ."""
@@ -87,7 +90,10 @@ class TopicAdmin:
         return spawn_request(self._tasks, "change", self._change(name, settings, expected))
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
-        """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id."""
+        """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id.
+
+        Completes once every connected node knows, so that none acknowledges a later publish to the deleted topic.
+        """
         return spawn_request(self._tasks, "delete", self._delete(name, topic_id))
 
     def names(self, kind: str) -> Promise[list[TopicInfo]]:
@@ -195,10 +201,15 @@ class TopicAdmin:
         return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
 
     async def _delete(self, name: str, topic_id: int) -> None:
-        topic = await self._metadata.delete(name, topic_id)
+        try:
+            topic = await self._metadata.delete(name, topic_id)
+        except NotFound:  # a concurrent request, or an earlier attempt, may have just deleted it
+            await self._visibility.wait()
+            raise
         self._partitioner.forget(topic.topic_id)
         warn_dead_letter_sources(self._metadata.catalogue, topic.name)
         await self._replicas.wait_closed(topic)
+        await self._visibility.wait()
 
     async def _describe(self, name: str, local: bool) -> TopicInfo:
         await self._metadata.read_barrier()

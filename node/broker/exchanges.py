@@ -25,7 +25,6 @@ from node.broker.requests import spawn_request
 from node.broker.visibility import CatalogueVisibility
 from node.metadata.service import Metadata
 from plait.wire.errors import InUse, NotFound
-from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 
@@ -49,12 +48,14 @@ class BindingInfo(Struct, frozen=True):
 
 
 class ExchangeAdmin:
-    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers, exclusives: ExclusiveQueues) -> None:
+    def __init__(
+        self, metadata: Metadata, tasks: Tasks, visibility: CatalogueVisibility, exclusives: ExclusiveQueues
+    ) -> None:
         self._exclusives = exclusives
         self._metadata = metadata
         self._tasks = tasks
         self._definitions = metadata.catalogue.definitions
-        self._visibility = CatalogueVisibility(metadata, tasks, peers)
+        self._visibility = visibility
 
     def declare(self, namespace: str, exchange: ExchangeInfo) -> Promise[None]:
         """Create an exchange unless an equal one exists.

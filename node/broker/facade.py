@@ -39,6 +39,7 @@ from node.broker.topology import Topology
 from node.broker.transactional_producers import TransactionalProducers
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
+from node.broker.visibility import CatalogueVisibility
 from node.metadata.service import Metadata
 from node.monitoring.status import StatusService
 from node.replicas import Replicas
@@ -77,6 +78,7 @@ class Broker:
         topology: Topology,
     ) -> None:
         clock, partitioner = consumer_router.clock, Partitioner(metadata.node_id)
+        visibility = CatalogueVisibility(metadata, tasks, forwarder.peers)
         self.limits = limits
         self.cluster_id = metadata.cluster_id
         self.node_id = metadata.node_id
@@ -90,16 +92,16 @@ class Broker:
         self.topology = topology
         self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
         self.admin = TopicAdmin(
-            metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions
+            metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions, visibility
         )
         self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
-        self.keys = KeyService(metadata, tasks, clock, self.admin)
+        self.keys = KeyService(metadata, tasks, clock, self.admin, visibility)
         self.auth = Authenticator(metadata, tasks, clock)
         self.users = UserAdmin(metadata, tasks, clock)
         self.cluster = ClusterAdmin(metadata, tasks, status)
         self.queues = QueueAdmin(metadata, resolver, rpc, tasks)
         self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)
-        self.exchanges = ExchangeAdmin(metadata, tasks, forwarder.peers, exclusives)
+        self.exchanges = ExchangeAdmin(metadata, tasks, visibility, exclusives)
         self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, limits)
         self.pubsub = PubSub(metadata, tasks, forwarder.peers)
         self.reader = Reader(metadata, resolver, rpc)

@@ -9,16 +9,20 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
+from math import inf
 from typing import Any, TypeVar
 
 import trio
 
 from cluster.catalogue.keys import KeyOutcome, check_value
+from cluster.catalogue.machine import Result
 from cluster.catalogue.topics import Topic
+from cluster.model.commands import DeleteTopic
 from cluster.model.key_commands import ChangeKeys, ExpireKeys
 from cluster.model.names import check_topic_name
 from node.broker.admin import TopicAdmin
 from node.broker.requests import spawn_request
+from node.broker.visibility import CatalogueVisibility
 from node.metadata.service import Metadata
 from node.routing.rpc_client import is_transient
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
@@ -46,21 +50,34 @@ class KeyState:
 class KeyService:
     """Reads and changes keys, and deletes the expired ones (`Broker.keys`)."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, clock: Clock, admin: TopicAdmin) -> None:
+    def __init__(
+        self, metadata: Metadata, tasks: Tasks, clock: Clock, admin: TopicAdmin, visibility: CatalogueVisibility
+    ) -> None:
         self._metadata = metadata
         self._catalogue = metadata.catalogue
         self._table = metadata.catalogue.keys
         self._tasks = tasks
         self._clock = clock
         self._admin = admin
+        self._visibility = visibility
+        self._removed_version = 0  # the last catalogue version that may have removed a topic
+        self._visible_version = 0  # the version that the other nodes have been told to apply
+        self._next_expiry_ms: float = 0  # no topic that the log time has not yet expired has an earlier deadline
         self._numbers = count(1)
         self._is_expiring = False
         self.changed = trio.Event()
         """Set, and replaced, when the local catalogue changes."""
-        self.reconcile()
+        self.reconcile(None)
 
-    def reconcile(self) -> None:
-        """React to a change of the local catalogue."""
+    def reconcile(self, result: Result | None) -> None:
+        """React to a change of the local catalogue. None stands for a snapshot."""
+        if result is None:
+            self._next_expiry_ms = 0
+        elif isinstance(result.command, DeleteTopic):
+            self._removed_version = self._catalogue.version
+        elif isinstance(result.command, ChangeKeys) and result.command.topic_id:
+            deadline_ms = self._table.deadlines.get(result.command.names[0], inf)
+            self._next_expiry_ms = min(self._next_expiry_ms, deadline_ms)
         changed, self.changed = self.changed, trio.Event()
         changed.set()
         if self._table.deadlines and not self._is_expiring:
@@ -83,8 +100,12 @@ class KeyService:
         return [*self._table.strings, *(topic.name for topic in self._catalogue.topics("topic"))]
 
     def refresh(self) -> Promise[None]:
-        """Bring the local catalogue up to date, which makes the next `peek` linearizable."""
-        return spawn_request(self._tasks, "keys-refresh", self._through_failover(self._metadata.read_barrier))
+        """Bring the local catalogue up to date, which makes the next `peek` linearizable.
+
+        A topic that is then missing here is missing on every connected node, whatever its clock says. Otherwise
+        a client could see that a stream is gone, and then add an entry to it through a node that is behind.
+        """
+        return spawn_request(self._tasks, "keys-refresh", self._refresh())
 
     def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
         """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
@@ -97,6 +118,31 @@ class KeyService:
     def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
         """Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic."""
         return spawn_request(self._tasks, "keys-change", self._change(command))
+
+    async def _refresh(self) -> None:
+        await self._through_failover(self._metadata.read_barrier)
+        if self._next_expiry_ms <= self._now_ms():
+            await self._record_expiries()
+        if self._visible_version < self._removed_version:
+            version = self._catalogue.version
+            await self._visibility.wait()
+            self._visible_version = max(self._visible_version, version)
+
+    async def _record_expiries(self) -> None:
+        """Move the log time, which all nodes share, past the topic deadlines that this node has reached."""
+        if self._first_topic_deadline_ms() <= self._now_ms():
+            await self._advance_log_time()
+        self._next_expiry_ms = self._first_topic_deadline_ms()
+        self._removed_version = self._catalogue.version
+
+    def _first_topic_deadline_ms(self) -> float:
+        """Return the earliest deadline of a topic that is after the log time."""
+        table, log_time_ms = self._table, self._catalogue.log_time_ms
+        deadlines = (table.deadlines[name] for name in table.deadlines.keys() - table.strings.keys())
+        return min((each for each in deadlines if each > log_time_ms), default=inf)
+
+    async def _advance_log_time(self) -> None:
+        await self._through_failover(lambda: self._metadata.submit(ExpireKeys(self._clock.wall_ms())))
 
     async def _create_topic(self, name: str, settings: dict[str, Any]) -> None:
         await self._delete_if_expired([name])
@@ -134,6 +180,9 @@ class KeyService:
         outcome = self._table.outcome(request)
         if outcome is None:
             raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
+        if command.topic_id:  # a node that missed the deadline would accept entries after it
+            await self._delete_if_expired(command.names)
+            await self._visibility.wait()
         return outcome
 
     async def _delete_if_expired(self, names: list[str]) -> None:
@@ -152,7 +201,7 @@ class KeyService:
 
     async def _expire(self, names: list[str]) -> None:
         # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.
-        await self._through_failover(lambda: self._metadata.submit(ExpireKeys(self._clock.wall_ms())))
+        await self._advance_log_time()
         for name in names:
             topic = self._catalogue.topic(name)
             if topic is not None and self._table.is_expired(name, self._catalogue.log_time_ms):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from cluster.model.features import ACCOUNTING_FEATURE
 from node.broker.requests import spawn_request
 from node.metadata.service import CATCH_UP_MS, Metadata
 from plait.wire.errors import BadRequest, PlaitError
@@ -27,6 +28,8 @@ class CatalogueVisibility:
 
     async def wait(self) -> None:
         """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""
+        if self._metadata.catalogue.features < ACCOUNTING_FEATURE:
+            return
         version = self._metadata.catalogue.version
         calls = {
             node: self._peers.call(node, CHANNEL, [version], timeout_ms=CATCH_UP_MS)
@@ -36,15 +39,17 @@ class CatalogueVisibility:
         for node, call in calls.items():
             with suppress(PlaitError):
                 await call.wait()
-                self._confirmed[node] = version
+                self._confirmed[node] = max(version, self._confirmed.get(node, 0))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         if len(head) != 1 or type(head[0]) is not int:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         if self._metadata.catalogue.version >= head[0]:
             return resolved(([], []))
-        return spawn_request(self._tasks, "catch up", self._catch_up())
+        return spawn_request(self._tasks, "catch up", self._catch_up(head[0]))
 
-    async def _catch_up(self) -> Response:
-        await self._metadata.read_barrier()
+    async def _catch_up(self, version: int) -> Response:
+        with suppress(PlaitError):  # during an election, the change arrives from the next leader
+            await self._metadata.read_barrier()
+        await self._metadata.wait_for_version(version)
         return [], []

@@ -117,7 +117,7 @@ class Metadata:
                 node = await self.submit(replace(registration, log_time_ms=self._clock.wall_ms()))
                 # Wait for node/metadata/feature_upgrade.py to raise the feature level.
                 while self.catalogue.features < self.catalogue.features_supported:
-                    await self._wait_for_version(self.catalogue.version + 1)
+                    await self.wait_for_version(self.catalogue.version + 1)
             except PlaitError as error:
                 if not error.retriable:
                     raise
@@ -240,7 +240,7 @@ class Metadata:
             await self.replica.read_index().wait()
             return
         try:
-            await self._wait_for_version(await self._rpc.read(leader))
+            await self.wait_for_version(await self._rpc.read(leader))
         except OutcomeUnknown as error:  # a read changes nothing, so its outcome is never unknown
             raise Unavailable(f"the catalogue's leader, node {leader}, did not answer; nothing was done: {error}")
 
@@ -291,7 +291,7 @@ class Metadata:
             version, value, error = await self._rpc.submit(leader, payload)
             if _is_urgent(command):
                 await self._request_commit(leader, version)
-            await self._wait_for_version(version)
+            await self.wait_for_version(version)
         else:
             result: Result = await self.replica.submit(payload).wait()
             value, error = result.value, result.error
@@ -306,7 +306,7 @@ class Metadata:
         """
         for wait_ms in COMMIT_REQUEST_WAITS_MS:
             with trio.move_on_after(wait_ms / 1_000):
-                await self._wait_for_version(version)
+                await self.wait_for_version(version)
                 return
             with suppress(PlaitError):
                 await self._rpc.read(leader)
@@ -330,7 +330,7 @@ class Metadata:
         self.replica.read_index().then(confirmed)
         return response
 
-    async def _wait_for_version(self, version: int) -> None:
+    async def wait_for_version(self, version: int) -> None:
         """Wait until the local catalogue reaches `version`. Raises OutcomeUnknown after CATCH_UP_MS."""
         if self.catalogue.version >= version:
             return

@@ -15,7 +15,8 @@ from node.broker.access.control import RIGHTS, Right
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.keys import KeyState
-from replication.runtime.actor import Promise, resolved
+from node.broker.requests import map_result
+from replication.runtime.actor import Promise
 
 
 class SessionKeys:
@@ -60,7 +61,7 @@ class SessionKeys:
         key = self._guard.key("configure", name)
         topic = self._guard.catalogue.topic(key)
         if topic is None or topic.topic_id != topic_id:
-            return resolved(False)
+            return map_result(self.refresh(), lambda _: False)  # waits until the other nodes know too
         self._guard.log("delete", key)
         return self._broker.keys.delete_topic(topic)
 
