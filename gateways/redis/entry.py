@@ -29,6 +29,8 @@ PACKED_HEADER = "redis.packed"
 """Marks a body that is the whole field list in MessagePack, because the fields cannot be headers."""
 ESCAPED = "redis.field."
 """Prefix of the header for a field whose name is reserved."""
+RENAMED = b"redis.header."
+"""Prefix of the field for another protocol's header that has a body field's name, and would hide the body."""
 _RESERVED_PREFIXES = ("plait.", "amqp.", "sqs.", "redis.")
 _NO_HEADERS = varint(0)
 _CACHED_NAME_BYTES_MAX = 256
@@ -66,7 +68,8 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
     position, body_name = 0, BODY_FIELD
     for name, value in _read_headers(headers):
         if not name.startswith(_RESERVED_PREFIXES) or name.startswith(dead_letters.PREFIX):
-            fields += (name.encode(), value or b"")
+            field = name.encode()
+            fields += (RENAMED + field if field in BODY_FIELDS else field, value or b"")
         elif name.startswith(ESCAPED):
             fields += (name.removeprefix(ESCAPED).encode(), value or b"")
         elif name == BODY_HEADER:
@@ -100,7 +103,7 @@ def _header(name: str, value: bytes) -> bytes:
 def _header_name(field: bytes) -> bytes | None:
     """Encode a field's name as that of a header. Return None if it is not UTF-8."""
     try:
-        is_reserved = field.decode().startswith(_RESERVED_PREFIXES)
+        is_reserved = field in BODY_FIELDS or field.decode().startswith(_RESERVED_PREFIXES)
     except UnicodeDecodeError:
         return None
     name = ESCAPED.encode() + field if is_reserved else field

@@ -121,7 +121,7 @@ async def _open_cursor(reader: _Reader, key: bytes, after: bytes, count: int) ->
         )
     if after == b"$":
         info = await reader.describe(key)
-        return _Cursor(key, 1 if info is None else info.last_id + 1, count)
+        return _Cursor(key, 1 if info is None else info.stable_id + 1, count)
     if after != b"+":
         return _Cursor(key, parse_id(after) + 1, count)
     last = await reader.page(key, 0, ID_MAX, 1, reverse=True)

@@ -12,7 +12,7 @@ from node.partition.mailbox import Submit
 from node.partition.stream_scan import Positions, StreamScan
 from node.records.stream_ids import ID_MAX, StreamEntry
 from node.state.machine import PartitionState
-from plait.wire.errors import PlaitError
+from plait.wire.errors import Overloaded, PlaitError
 from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
 
@@ -22,6 +22,8 @@ class StreamInfo(NamedTuple):
     last_id: int
     max_deleted_id: int
     entries_added: int
+    stable_id: int
+    """Entries that become readable later have higher IDs. Below `last_id` while a transaction is open."""
     first: StreamEntry | None
     last: StreamEntry | None
 
@@ -74,9 +76,22 @@ class StreamReader:
                 self._positions.add(entry_id, live[0][0])
         return found
 
+    async def stable_id(self) -> int:
+        """See `StreamInfo.stable_id`."""
+        return await self._scan().stable_id()
+
+    async def check_stable(self, ids: Iterable[int]) -> None:
+        """Raise Overloaded if an open transaction may hide one of the entries, so that a delete would miss it."""
+        stable_id = await self.stable_id()
+        if any(stable_id < each <= self._state.stream.last_id for each in ids):
+            raise Overloaded(
+                "an entry is in or after an open transaction; nothing was deleted: retry when the transaction ends"
+            )
+
     async def describe(self, with_entries: bool = True) -> StreamInfo:
+        stable_id = await self.stable_id()
         stream, scan, end = self._state.stream, self._scan(), self._state.last_stable_offset
-        counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added
+        counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id
         if not with_entries:
             return StreamInfo(*counters, None, None)
         first, last = await scan.read(0, end, 1), await scan.read(0, end, 1, reverse=True)

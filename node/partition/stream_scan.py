@@ -115,6 +115,17 @@ class StreamScan:
         entry = await self._batch(offset, offset, 1) if self._stream.is_live(offset) else None
         return None if entry is None else BatchIds(entry).between(offset, offset)[0]
 
+    async def stable_id(self) -> int:
+        """Return the stream's last ID, or the ID just below the first record of the oldest open transaction."""
+        state = self._state
+        while (offset := state.last_stable_offset) < state.next_offset:
+            entries = self._log.cached_from_offset(offset, 1) or await self._log.read_from_offset(offset, 1)
+            if (entry := _containing(entries, offset)) is not None:
+                return BatchIds(entry).between(offset, offset)[0] - 1
+            if offset == state.last_stable_offset:
+                raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
+        return self._stream.last_id
+
     async def read(self, first: int, end: int, count: int, reverse: bool = False) -> list[StreamEntry]:
         """Read at most a page of the entries from offset `first` to the exclusive `end`."""
         found: list[StreamEntry] = []

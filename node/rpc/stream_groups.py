@@ -16,7 +16,7 @@ from node.partition.actor import Partition
 from node.partition.stream_group_reads import GroupRead
 from node.records.stream_ids import StreamEntry
 from node.rpc.streams import StreamRpc
-from node.state.handlers.stream_groups import Status, is_idle
+from node.state.handlers.stream_groups import Operation, Status, is_idle
 from node.state.stream_groups import COMMAND_ENTRIES_MAX
 from node.state.stream_lag import lag
 
@@ -36,13 +36,17 @@ class GroupCommandRpc(StreamRpc[Any]):
     arguments: list[Any]
 
     async def run(self, partition: Partition) -> Any:
-        version = partition.state.stream_groups.version
+        state, arguments = partition.state, self.arguments
+        from_end = self.operation in (Operation.CREATE, Operation.SET_ID) and arguments[0] is None
+        if from_end and state.last_stable_offset < state.next_offset:  # do not skip an open transaction
+            arguments = [await partition.stream.stable_id(), *arguments[1:]]
+        version = state.stream_groups.version
 
         def wake_readers(_: object) -> None:
             if partition.state.stream_groups.version != version:
                 partition.fetches.wake()
 
-        proposed = partition.group_reads.propose(self.request, self.operation, self.group, self.arguments)
+        proposed = partition.group_reads.propose(self.request, self.operation, self.group, arguments)
         proposed.then(wake_readers)
         return await proposed.wait()
 

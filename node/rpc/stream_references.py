@@ -23,6 +23,7 @@ class DeleteReferencedRpc(StreamRpc[list[int]]):
     ids: Sequence[int]
 
     async def run(self, partition: Partition) -> list[int]:
+        await partition.stream.check_stable(self.ids)
         if offsets := await partition.stream.find(self.ids):
             check_gaps(partition)
         entries = [[entry_id, offsets.get(entry_id)] for entry_id in self.ids]

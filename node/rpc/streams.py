@@ -197,9 +197,15 @@ class DescribeStreamRpc(StreamRpc[StreamInfo]):
 
     @staticmethod
     def decode_result(plain: Any) -> StreamInfo:
-        length, last_id, max_deleted_id, added, first, last = plain
+        length, last_id, max_deleted_id, added, stable_id, first, last = plain
         return StreamInfo(
-            length, last_id, max_deleted_id, added, first and StreamEntry(*first), last and StreamEntry(*last)
+            length,
+            last_id,
+            max_deleted_id,
+            added,
+            stable_id,
+            first and StreamEntry(*first),
+            last and StreamEntry(*last),
         )
 
 
@@ -211,6 +217,7 @@ class DeleteEntriesRpc(StreamRpc[int]):
     ids: Sequence[int]
 
     async def run(self, partition: Partition) -> int:
+        await partition.stream.check_stable(self.ids)
         deleted = 0
         for at in range(0, len(self.ids), DELETES_PER_COMMAND):
             if found := await partition.stream.find(self.ids[at : at + DELETES_PER_COMMAND]):

@@ -3,7 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from redis import ResponseError
+from redis.exceptions import ResponseError, TryAgainError
 
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.test_transactions import WAIT_S, producer_of
@@ -130,6 +130,36 @@ def test_blocked_reads_wait_for_the_end_of_a_transaction(client, key, begin, com
         ]
         (producer.commit_transaction if commit else producer.abort_transaction)(WAIT_S)
         assert [bodies(each.result()) for each in reads] == [[b"open"] * commit + [b"behind"]] * 2
+
+
+@pytest.mark.verify
+def test_readers_from_the_end_get_a_transaction_that_was_open(client, key, begin):
+    begin(b"before").commit_transaction(WAIT_S)
+    wait_until(lambda: client.xlen(key))
+    producer = begin(b"open")
+    client.xgroup_create(key, "created", "$")
+    client.xgroup_create(key, "moved", "0")
+    client.xgroup_setid(key, "moved", "$")
+    with ThreadPoolExecutor(1) as pool:
+        blocked = pool.submit(read, client, key, "$", block=20_000)
+        wait_until(lambda: client.info()["blocked_clients"])
+        producer.commit_transaction(WAIT_S)
+        assert bodies(blocked.result()) == [b"open"]
+    assert [bodies(read_group(client, key, group)) for group in ("created", "moved")] == [[b"open"]] * 2
+
+
+@pytest.mark.verify
+def test_delete_behind_an_open_transaction_must_be_retried(client, key, begin):
+    before = client.xadd(key, {"data": "before"})
+    producer = begin(b"open")
+    behind = client.xadd(key, {"data": "behind"})
+    for command in (["XDEL", key], ["XDELEX", key, "IDS", 2]):
+        with pytest.raises(TryAgainError, match="open transaction"):
+            client.execute_command(*command, before, behind)
+    assert client.xdel(key, before, f"{TOP}-0") == 1
+    producer.abort_transaction(WAIT_S)
+    wait_until(lambda: client.xlen(key))
+    assert client.xdel(key, behind) == 1
 
 
 @pytest.mark.verify

@@ -27,3 +27,10 @@ def test_false_markers_from_another_protocol_are_ignored():
     headers = packed_headers([("redis.packed", b""), ("redis.body", b"x"), ("amqp.properties", b""), ("a", None)])
     assert to_fields(None, b"text", headers) == [b"data", b"text", b"a", b""]
     assert to_fields(None, None, packed_headers([])) == [b"data", b""]
+
+
+def test_header_from_another_protocol_does_not_hide_the_body():
+    headers = packed_headers([("data", b"1"), ("__data__", b"2")])
+    renamed = [b"redis.header.data", b"1", b"redis.header.__data__", b"2"]
+    assert to_fields(None, b"body", headers) == [b"data", b"body", *renamed]
+    assert to_fields(None, None, headers) == renamed
