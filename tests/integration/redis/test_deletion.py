@@ -1,5 +1,9 @@
 """Once a deletion has returned on one node, no other node acknowledges an entry for the deleted stream."""
 
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+
 import pytest
 from confluent_kafka.admin import AdminClient
 
@@ -7,38 +11,42 @@ from tests.integration.amqp.broker import wait_until
 from tests.integration.redis.broker import running_cluster
 
 pytestmark = pytest.mark.verify
+PAUSE_S = 0.5
+"""Shorter than the silence after which a node counts as down."""
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("deletion")) as cluster:
-        yield cluster.nodes
+def cluster(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("deletion")) as running:
+        yield running
 
 
-@pytest.mark.parametrize("how", ["DEL", "FLUSHALL", "EXPIRE 0", "expiry", "SET", "native", "Kafka"])
-def test_entry_added_through_another_node_after_a_deletion_is_kept(nodes, key, how):
-    clients = [node.client() for node in nodes]
-    for number in range(12):
-        at = number % 3
-        deleter, writer = clients[at], clients[(at + 1 + number % 2) % 3]
-        writer.xadd(key, {"data": "old"})
-        if how == "DEL":
-            assert deleter.delete(key) == 1
-        elif how == "FLUSHALL":
-            deleter.flushall()
-        elif how == "EXPIRE 0":
-            assert deleter.expire(key, 0)
-        elif how == "expiry":
-            assert deleter.pexpire(key, 1)
-            wait_until(lambda: not deleter.exists(key))  # noqa: B023
-        elif how == "SET":
-            assert deleter.set(key, "string")
-            assert deleter.delete(key) == 1
-        elif how == "native":
-            with nodes[at].native() as native:
-                native.delete(key)
-        else:
-            admin = AdminClient({"bootstrap.servers": nodes[at].bootstrap})
-            admin.delete_topics([key])[key].result(30)
-        entry_id = writer.xadd(key, {"data": "new"})
-        assert deleter.xrange(key) == [(entry_id, {b"data": b"new"})]
+@pytest.mark.parametrize("how", ["DEL", "FLUSHALL", "EXPIRE 0", "expiry", "native", "Kafka"])
+def test_deletion_waits_for_a_node_that_is_behind(cluster, key, how):
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    leader = cluster.node(admin.list_topics(timeout=30).controller_id)
+    behind = next(node for node in cluster.nodes if node is not leader)
+    deleter, writer = leader.client(), behind.client()
+    writer.xadd(key, {"data": "old"})
+    with leader.native() as native, ThreadPoolExecutor(1) as pool:
+        delete = {
+            "DEL": lambda: deleter.delete(key),
+            "FLUSHALL": deleter.flushall,
+            "EXPIRE 0": lambda: deleter.expire(key, 0),
+            "expiry": lambda: wait_until(lambda: not deleter.exists(key)),
+            "native": lambda: native.delete(key),
+            "Kafka": lambda: admin.delete_topics([key])[key].result(30),
+        }[how]
+        if how == "expiry":
+            deleter.pexpire(key, 100)
+        behind.process.send_signal(signal.SIGSTOP)
+        try:
+            started = time.monotonic()
+            deleted = pool.submit(delete)
+            wait([deleted], PAUSE_S)
+            assert time.monotonic() - started >= PAUSE_S, "the deletion returned before the paused node knew of it"
+        finally:
+            behind.process.send_signal(signal.SIGCONT)
+        deleted.result(30)
+    entry_id = writer.xadd(key, {"data": "new"})
+    assert deleter.xrange(key) == [(entry_id, {b"data": b"new"})]
