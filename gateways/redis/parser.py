@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import re
 from collections import deque
+from typing import Final
 
 from gateways.redis.limits import ARGUMENTS_MAX, COMMAND_BYTES_MAX, LINE_BYTES_MAX
 
-ARGUMENT_OVERHEAD_BYTES = 48
+ARGUMENT_OVERHEAD_BYTES: Final = 48
 """Memory that an argument uses besides its content."""
-SPLIT_BYTES_MAX = 512 * 1024
+SPLIT_BYTES_MAX: Final = 512 * 1024
 """Largest input that the fast path splits into lines."""
 
-_COUNTS = {b"*%d" % count: count for count in range(1, 257)}
+_COUNTS: Final = {b"*%d" % count: count for count in range(1, 257)}
+_SIZES_CACHED: Final = 1_024
+_SIZE_LINES: Final = [b"$%d" % size for size in range(_SIZES_CACHED)]
 _LENGTH = re.compile(rb"(0|-?[1-9][0-9]{0,17})\r")
 _WORD = re.compile(
     rb"""\s*+([^ \t\r\n"']*+)(?:(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')(?!\S)|(?!["']))\s*+""", re.DOTALL
@@ -113,14 +116,22 @@ class Parser:
 def _split_plain(data: bytes, commands: deque[Parsed]) -> int:
     """The fast path: take the leading commands that have no CRLF in an argument. Return the bytes taken."""
     lines = data.split(b"\r\n")
-    first, last = 0, len(lines) - 1
-    while (count := _COUNTS.get(lines[first])) and (after := first + 1 + 2 * count) <= last:
-        args = lines[first + 2 : after : 2]
-        if lines[first + 1 : after : 2] != [b"$%d" % len(each) for each in args]:
-            break
-        commands.append((args, sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * (count + 1)))
+    first, last, taken_bytes = 0, len(lines) - 1, 0
+    while (count := _COUNTS.get(lines[first], 0)) and (after := first + 1 + 2 * count) <= last:
+        args: list[bytes] = []
+        args_bytes, framing_bytes = 0, len(lines[first]) + 2
+        for at in range(first + 1, after, 2):
+            line, argument = lines[at], lines[at + 1]
+            size = len(argument)
+            if line != (_SIZE_LINES[size] if size < _SIZES_CACHED else b"$%d" % size):
+                return taken_bytes
+            args.append(argument)
+            args_bytes += size
+            framing_bytes += len(line) + 4
+        commands.append((args, args_bytes + ARGUMENT_OVERHEAD_BYTES * (count + 1)))
+        taken_bytes += args_bytes + framing_bytes
         first = after
-    return len(data) - len(lines[last]) if first == last else sum(map(len, lines[:first])) + 2 * first
+    return taken_bytes
 
 
 def _split_inline(line: bytes) -> list[bytes]:

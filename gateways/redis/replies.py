@@ -1,82 +1,63 @@
-"""Reply values and their encoding in RESP2 and RESP3."""
+"""Encoding of replies in RESP2 and RESP3."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from gateways.redis.errors import RedisError
 from gateways.redis.limits import MESSAGE_CHARACTERS_MAX
-
-Reply = Any
-"""bytes, memoryview or str (a bulk string), int, None, list or tuple (an array), dict (a map; in RESP2 a flat
-array of keys and values), RedisError, or one of this module's types.
-"""
-
-
-class Encoded:
-    """A reply that is already encoded for both protocols."""
-
-    __slots__ = ("resp2", "resp3")
-
-    def __init__(self, resp2: bytes, resp3: bytes | None = None) -> None:
-        self.resp2 = resp2
-        self.resp3 = resp2 if resp3 is None else resp3
-
-
-class Status(str):
-    """A simple string, which must not contain a line break."""
-
-
-class Verbatim(str):
-    """Text for display: a verbatim string in RESP3, and a bulk string in RESP2."""
-
-
-class Pairs(list[tuple[Reply, Reply]]):
-    """A map in RESP3, and an array of two-element arrays in RESP2, as XREAD returns. Keys may repeat."""
-
-
-class Push(list[Reply]):
-    """A pub/sub event: a push in RESP3, and an array in RESP2."""
-
-
-class Several(list[Reply]):
-    """Any number of replies to one command, as SUBSCRIBE sends."""
-
+from gateways.redis.reply_types import Encoded as Encoded
+from gateways.redis.reply_types import Pairs as Pairs
+from gateways.redis.reply_types import Push as Push
+from gateways.redis.reply_types import Reply as Reply
+from gateways.redis.reply_types import Several as Several
+from gateways.redis.reply_types import Status as Status
+from gateways.redis.reply_types import Verbatim as Verbatim
 
 OK: Final = Status("OK")
 NULL_ARRAY: Final = Encoded(b"*-1\r\n", b"_\r\n")
+
+_HEADERS_CACHED: Final = 1_024
+_BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(_HEADERS_CACHED)]
+_ARRAY_HEADERS: Final = [b"*%d\r\n" % size for size in range(_HEADERS_CACHED)]
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
     """Raises TypeError for a value that is not a `Reply`."""
     if type(reply) is bytes:
-        return b"$%d\r\n%b\r\n" % (len(reply), reply)
+        return _bulk(reply)
     parts: list[bytes] = []
     _append(reply, protocol == 3, parts)
     return b"".join(parts)
 
 
+def _bulk(data: bytes) -> bytes:
+    size = len(data)
+    return (_BULK_HEADERS[size] if size < _HEADERS_CACHED else b"$%d\r\n" % size) + data + b"\r\n"
+
+
 def _append(reply: Reply, resp3: bool, parts: list[bytes]) -> None:
-    if isinstance(reply, list | tuple):
+    if type(reply) is list and (size := len(reply)) < _HEADERS_CACHED:
+        parts.append(_ARRAY_HEADERS[size])
         _append_items(reply, resp3, parts)
     elif isinstance(reply, dict):
         parts.append(b"%%%d\r\n" % len(reply) if resp3 else b"*%d\r\n" % (2 * len(reply)))
-        for pair in reply.items():
-            _append_items(Several(pair), resp3, parts)
+        _append_items([item for pair in reply.items() for item in pair], resp3, parts)
+    elif resp3 and type(reply) is Pairs:
+        parts.append(b"%%%d\r\n" % len(reply))
+        _append_items([item for pair in reply for item in pair], resp3, parts)
+    elif isinstance(reply, (list, tuple)):
+        if type(reply) is not Several:
+            parts.append((b">%d\r\n" if resp3 and type(reply) is Push else b"*%d\r\n") % len(reply))
+        _append_items(list(reply), resp3, parts)
     else:
         parts.append(_encode_scalar(reply, resp3))
 
 
-def _append_items(items: list[Reply] | tuple[Reply, ...], resp3: bool, parts: list[bytes]) -> None:
-    kind = type(items)
-    if resp3 and kind is Pairs:
-        parts.append(b"%%%d\r\n" % len(items))
-        items = [item for pair in items for item in pair]
-    elif kind is not Several:
-        parts.append((b">%d\r\n" if resp3 and kind is Push else b"*%d\r\n") % len(items))
+def _append_items(items: list[Reply], resp3: bool, parts: list[bytes]) -> None:
     for item in items:
         if type(item) is bytes:
-            parts.append(b"$%d\r\n%b\r\n" % (len(item), item))
+            parts.append(_bulk(item))
         else:
             _append(item, resp3, parts)
 
