@@ -41,6 +41,13 @@ def history(seed: int, length: int = 80) -> list[Command]:
     return [*start, *(commands.next() for _ in range(length)), *end]
 
 
+def _known_difference(words: list[str]) -> bool:
+    """See the table of differences in docs/guides/redis.md."""
+    if words[0] == "XACKDEL" and "IDS" in words:
+        return any(word in ODD_ARGUMENTS and word != "0" for word in words[words.index("IDS") + 2 :])
+    return words[0] == "XREADGROUP" and f"{TOP}-{TOP}" in words
+
+
 class _Commands:
     """Each method named in WEIGHTS returns a command, with spaces between its arguments."""
 
@@ -55,7 +62,7 @@ class _Commands:
         if self.random.random() < 0.05 and name != "keyspace" and not {"IDLE", "CLAIM"} & set(words):
             at = self.random.randrange(1, len(words))
             words[at : at + 1] = self.one([], [self.one(*ODD_ARGUMENTS)])
-        return tuple(words)
+        return self.next() if _known_difference(words) else tuple(words)
 
     def one(self, *choices):
         return self.random.choice(choices)
