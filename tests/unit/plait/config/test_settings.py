@@ -176,7 +176,7 @@ def test_defaults_are_those_of_the_server() -> None:
     assert shared.min_free_bytes == StorageSettings().low_space_bytes  # until a node has the catalogue
     told = {field.key: field.otherwise for field in fields() if field.default is None}
     assert told == {
-        "max_record_bytes": f"{format_size(BatchLimits().max_record_bytes)}, or 17MiB with AMQP, Kafka or SQS",
+        "max_record_bytes": f"{format_size(BatchLimits().max_record_bytes)}, or 17MiB with another protocol",
         "tls_client_auth": "required, with --tls-client-ca",
         "peer_tls_mode": "require, with --peer-tls-cert",
         "dead_after_s": f"the cluster's dead_after_s ({shared.dead_after_s})",
