@@ -119,7 +119,7 @@ def _of_type(sessions: list[Session], kind: bytes) -> list[Session]:
 
 def _describe(session: Session) -> str:
     names, transaction = session.state(Names), session.transaction
-    flags = "P" * session.subscribed + "x" * (transaction is not None) + "b" * session.blocked
+    flags = "P" * session.subscribed + "x" * (transaction is not None) + "b" * session.waits
     fields = {
         "id": session.number,
         "addr": f"{session.peer_host}:0",

@@ -67,6 +67,7 @@ async def read_group(request: Request) -> Reply:
 
     if (found := await _read_all(sources, read)) or block_ms is None or not request.may_block:
         return found or NULL_ARRAY
+    request.waits = True
     locks = request.session.shared(_BlockedReads).locks
     turn = locks.setdefault((request.session.database, name, read.min_idle_ms, *streams), trio.StrictFIFOLock())
     queued = turn.locked()

@@ -42,7 +42,7 @@ def _sections(context: Context) -> dict[str, dict[str, object]]:
         "Clients": {
             "connected_clients": len(sessions),
             "maxclients": context.limits.connections_max,
-            "blocked_clients": sum(each.blocked for each in sessions),
+            "blocked_clients": sum(each.waits for each in sessions),
             "pubsub_clients": sum(each.subscribed for each in sessions),
         },
         "Memory": {"maxmemory": 0, "maxmemory_policy": "noeviction"},

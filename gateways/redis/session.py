@@ -58,7 +58,7 @@ class Context:
 class Request:
     """A command, from the start of its handler until its reply is sent."""
 
-    __slots__ = ("args", "cancel", "command", "may_block", "output", "pushed", "session", "size_bytes")
+    __slots__ = ("args", "cancel", "command", "may_block", "output", "pushed", "session", "size_bytes", "waits")
 
     def __init__(self, session: Session, args: list[bytes], size_bytes: int) -> None:
         self.session = session
@@ -66,6 +66,8 @@ class Request:
         self.size_bytes = size_bytes
         self.command: Command | None = None
         self.may_block = True
+        self.waits = False
+        """Whether a blocking read has fixed its position and found nothing, so that it gets any later entry."""
         self.cancel: Callable[[], None] | None = None
         self.output: bytes | None = None
         self.pushed = False
@@ -246,6 +248,10 @@ class Session:
     @property
     def blocked(self) -> bool:
         return bool(self._running) and self._running[0].cancel is not None
+
+    @property
+    def waits(self) -> bool:
+        return bool(self._running) and self._running[0].waits
 
     def unblock(self, reply: Reply) -> bool:
         """Cancel the blocking command and give it `reply`. Return False if there is none."""

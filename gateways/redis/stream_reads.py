@@ -105,6 +105,7 @@ async def xread(request: Request) -> Reply:
     reply = await _read_all(reader, cursors)
     if reply or block_ms is None or not request.may_block:
         return reply or NULL_ARRAY
+    request.waits = True
     with trio.move_on_after(block_ms / 1_000 or math.inf) as timeout:
         async with trio.open_nursery() as nursery:
             for cursor in cursors:
