@@ -1,18 +1,16 @@
-"""Kafka state of one connection, without I/O: dispatch, response order, backpressure and closing."""
+"""Kafka state of one connection, without I/O: dispatch and response order."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from types import CoroutineType, SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-import structlog
 import trio
 
 from gateways.common.limits import ListenerLimits
+from gateways.common.pipeline import PipelinedSession
 from gateways.common.session import Driver
-from gateways.common.write_buffer import WriteBuffer
 from gateways.kafka import limits
 from gateways.kafka.codec import Malformed
 from gateways.kafka.errors import Code, KafkaError, Scope, code_of
@@ -30,7 +28,7 @@ from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
 
@@ -39,7 +37,6 @@ Handler = Callable[["Request"], Response | Promise[Any] | Awaitable[Response | N
 Handlers = dict[Api, Handler]
 Routes = Mapping[int, tuple[Api, Handler]]
 """The handlers by API key."""
-S = TypeVar("S")
 
 LOGIN_KEYS = (SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key, API_VERSIONS_KEY)
 """The requests that a client may send before it has logged in."""
@@ -99,11 +96,12 @@ class Request:
         return encode_response(self.api, self.version, self.correlation_id, response)
 
 
-class Session:
-    """Implements `gateways.common.session.Session`. `client` identifies the connection to the broker."""
+class Session(PipelinedSession[memoryview, Request]):
+    """Implements `gateways.common.session.Session`."""
 
-    broker: BrokerSession
-    """Set when the client has logged in."""
+    LOGGER = "plait.gateways.kafka"
+    REQUESTS_MAX = limits.REQUESTS_MAX
+    HELD_BYTES_MAX = limits.HELD_BYTES_MAX
 
     def __init__(
         self,
@@ -116,31 +114,13 @@ class Session:
         routes: Routes,
         counters: Counters,
     ) -> None:
-        self.env = env
-        self.node = node
-        """For logins and tasks. Handlers use `broker`, which checks permissions."""
+        super().__init__(env, node, listener_limits, client, driver)
         self.options = options
-        self.client = client
-        self.driver = driver
         self.routes = routes
-        self.peer_host = driver.peer_host()
-        self.login = node.auth.new_login(self.peer_host, self._on_login_revoked)
-        self.established = self.closing = self.reading_paused = False
-        self.throttle_ms = self.bytes_received = 0
-        self.heartbeat_timeout_s = 0.0
         self.bare_tokens = False
         """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
-        high, low = listener_limits.outbox_bytes_high, listener_limits.outbox_bytes_low
-        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
         self._counters = counters
         self._splitter = FrameSplitter(limits.REQUEST_BYTES_MAX)
-        self._frames: deque[memoryview] = deque()
-        self._running: deque[Request] = deque()
-        self._held_bytes = 0
-        """The size of the waiting frames and the running requests."""
-        self._states: dict[object, Any] = {}
-        self._dispatching = False
-        self._finishing = False
 
     # called by the driver
 
@@ -148,20 +128,11 @@ class Session:
     def buffered_bytes(self) -> int:
         return self._splitter.pending_bytes
 
-    @property
-    def has_requests(self) -> bool:
-        """Never true, because the session starts a waiting request as soon as it can."""
-        return False
-
-    @property
-    def mid_frame(self) -> bool:
-        return not self.reading_paused and self._splitter.pending_bytes > 0
-
     def receive(self, data: Buffer) -> None:
         if self.closing:
             return
         self.bytes_received += len(data)
-        frames, waiting = self._frames, len(self._frames)
+        frames, waiting = self._waiting, len(self._waiting)
         try:
             if not self.established and self.bytes_received > limits.LOGIN_BYTES_MAX and self.login.required:
                 raise Malformed(f"more than {limits.LOGIN_BYTES_MAX} bytes came before the login")
@@ -173,11 +144,10 @@ class Session:
         self.proceed()
 
     def proceed(self) -> None:
-        """Send the responses that are next in order, and start the requests that may run."""
         if self._dispatching or self.closing:
             return
         self._dispatching = True
-        running, frames = self._running, self._frames
+        running, frames = self._running, self._waiting
         try:
             while True:
                 while running and (output := running[0].output) is not None:
@@ -197,13 +167,6 @@ class Session:
             self.disconnect()
         self._adjust()
 
-    def send_heartbeat(self) -> None:
-        """Do nothing, because Kafka's connections have no heartbeats."""
-
-    def take_throttle_ms(self) -> int:
-        throttle_ms, self.throttle_ms = self.throttle_ms, 0
-        return throttle_ms
-
     def finish(self, error: PlaitError) -> None:
         """Wait only for pipelined requests. The others may be long polls, and clients retry them."""
         self._finishing = True
@@ -215,38 +178,7 @@ class Session:
     def end(self, error: PlaitError) -> None:
         self.disconnect(error.message)
 
-    def close(self) -> None:
-        if self.closing:
-            return
-        self.closing = True
-        self._frames.clear()
-        self._splitter = FrameSplitter(0)
-        running = list(self._running)
-        self._running.clear()
-        for request in running:
-            if request.cancel is not None:
-                request.cancel()
-        self._states.clear()
-        self.login.close()
-        if self.established:
-            self.broker.close()
-
     # called by handlers
-
-    def state(self, kind: Callable[[Session], S]) -> S:
-        """Return a feature's state on this connection, which is `kind(session)` on first use."""
-        state = self._states.get(kind)
-        if state is None:
-            state = self._states[kind] = kind(self)
-        return cast(S, state)
-
-    def throttle(self, throttle_ms: int) -> None:
-        """Stop reading for a while, because some clients ignore `throttle_time_ms`."""
-        self.throttle_ms = max(self.throttle_ms, throttle_ms)
-
-    def close_after_responses(self) -> None:
-        """Start no more requests, and disconnect when the running ones have responses."""
-        self._finishing = True
 
     def open(self) -> None:
         """Start or replace the broker session, for the principal of `login`."""
@@ -258,14 +190,9 @@ class Session:
             self.broker.close()
         self.broker, self.established, self.bare_tokens = broker, True, False
 
-    def disconnect(self, reason: str = "") -> None:
-        """Flush the output and close the socket. The protocol cannot carry the reason, so it is logged."""
-        if not self.closing:
-            if reason:
-                log = structlog.get_logger("plait.gateways.kafka")
-                log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
-            self.close()
-            self.driver.session_closing()
+    def _release(self) -> None:
+        self._splitter = FrameSplitter(0)
+        self._states.clear()
 
     def _refuse(self, error: Malformed) -> None:
         self._counters.invalid_requests += 1
@@ -309,7 +236,7 @@ class Session:
         return True
 
     def _call(self, handler: Handler, request: Request) -> None:
-        self._frames.popleft()
+        self._waiting.popleft()
         self._running.append(request)
         self._counters.requests[request.api.name] += 1
         try:
@@ -361,20 +288,3 @@ class Session:
             )
         else:
             self.disconnect(f"{request.api.name} failed: {message}")
-
-    def _adjust(self) -> None:
-        """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
-        if self.closing:
-            return
-        was_paused = self.reading_paused
-        self.reading_paused = (
-            self.write_buffer.full
-            or self._finishing
-            or self._held_bytes > limits.HELD_BYTES_MAX
-            or len(self._frames) + len(self._running) > (limits.REQUESTS_MAX if self.established else 0)
-        )
-        if was_paused and not self.reading_paused:
-            self.driver.reading_resumed()
-
-    def _on_login_revoked(self, reason: str) -> None:
-        self.finish(Unavailable(reason))

@@ -91,7 +91,7 @@ def kill(request: Request) -> Reply:
     sessions = [each for each in sessions if not (skip_me and each is me)]
     for session in sessions:
         if session is me:
-            me.close_after_replies()
+            me.close_after_responses()
         else:
             session.disconnect(f"CLIENT KILL from {me.client}")
     return len(sessions)

@@ -98,7 +98,7 @@ def reset(request: Request) -> Reply:
 
 
 def quit_(request: Request) -> Reply:
-    request.session.close_after_replies()
+    request.session.close_after_responses()
     return OK
 
 

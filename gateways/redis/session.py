@@ -1,4 +1,4 @@
-"""Redis state of one connection, without I/O: dispatch, reply order, backpressure and closing."""
+"""Redis state of one connection, without I/O: dispatch and reply order."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from dataclasses import dataclass, field
 from types import CoroutineType
 from typing import Any, TypeVar, cast
 
-import structlog
 import trio
 
 from gateways.common.limits import ListenerLimits
+from gateways.common.pipeline import PipelinedSession
 from gateways.common.session import Driver
-from gateways.common.write_buffer import WriteBuffer
 from gateways.redis import limits
 from gateways.redis.errors import RedisError, translate
 from gateways.redis.metrics import Counters
@@ -23,7 +22,7 @@ from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
 from node.broker.auth import Login
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError, TimedOut, Unavailable
+from plait.wire.errors import PlaitError, TimedOut
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
 
@@ -95,22 +94,17 @@ class Transaction:
         self.requests.append(request)
 
 
-class Session:
+class Session(PipelinedSession[Parsed, Request]):
     """Implements `gateways.common.session.Session`."""
 
-    broker: BrokerSession
-    """Set when the client has logged in."""
+    LOGGER = "plait.gateways.redis"
+    REQUESTS_MAX = limits.COMMANDS_MAX
+    HELD_BYTES_MAX = limits.HELD_BYTES_MAX
 
     def __init__(self, context: Context, number: int, driver: Driver) -> None:
+        super().__init__(context.env, context.node, context.limits, f"redis/{number}", driver)
         self.context = context
-        self.env = context.env
-        self.node = context.node
         self.number = number
-        self.client = f"redis/{number}"
-        """Identifies the connection to the broker."""
-        self.driver = driver
-        self.peer_host = driver.peer_host()
-        self.login = self.new_login()
         self.created_ns = self.env.clock.monotonic_ns()
         self.protocol = 2
         self.database = 0
@@ -120,24 +114,14 @@ class Session:
         self.replies_to_drop: float = 0
         """Set by CLIENT REPLY."""
         self.last_command = ""
-        self.logged_in = self.established = self.closing = self.reading_paused = False
-        self.throttle_ms = self.bytes_received = 0
-        self.heartbeat_timeout_s = 0.0
-        high, low = context.limits.outbox_bytes_high, context.limits.outbox_bytes_low
-        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
+        self.logged_in = False
         self._parser = Parser()
-        self._waiting: deque[Parsed] = deque()
-        self._running: deque[Request] = deque()
         self._overlapping: Command | None = None
         """The command that may start while the running ones have no reply."""
-        self._held_bytes = 0
-        """The size of the waiting and the running commands."""
         self.deferred = bytearray()
         """Pushes that follow the next reply."""
         self._protocol_error: RedisError | None = None
         """Sent after the replies to the commands before it."""
-        self._states: dict[object, Any] = {}
-        self._dispatching = self._finishing = False
         context.sessions[number] = self
         self.log_out()
 
@@ -146,15 +130,6 @@ class Session:
     @property
     def buffered_bytes(self) -> int:
         return self._parser.pending_bytes
-
-    @property
-    def has_requests(self) -> bool:
-        """Never true, because the session starts a waiting command as soon as it can."""
-        return False
-
-    @property
-    def mid_frame(self) -> bool:
-        return not self.reading_paused and self._parser.pending_bytes > 0
 
     def receive(self, data: Buffer) -> None:
         if self.closing or self._protocol_error:
@@ -173,7 +148,6 @@ class Session:
         self.proceed()
 
     def proceed(self) -> None:
-        """Send the replies that are next in order, and start the commands that may run."""
         if self._dispatching or self.closing:
             return
         self._dispatching = True
@@ -205,13 +179,6 @@ class Session:
                 self.disconnect()
         self._adjust()
 
-    def send_heartbeat(self) -> None:
-        """Do nothing, because RESP has no heartbeats."""
-
-    def take_throttle_ms(self) -> int:
-        throttle_ms, self.throttle_ms = self.throttle_ms, 0
-        return throttle_ms
-
     def finish(self, error: PlaitError) -> None:
         self._finishing = True
         if self.blocked:
@@ -224,24 +191,6 @@ class Session:
         if not (self._running or self._waiting or isinstance(error, TimedOut)):
             self.push(RedisError(f"ERR {error.message}"))
         self.disconnect(error.message)
-
-    def close(self) -> None:
-        if self.closing:
-            return
-        self.closing = True
-        del self.context.sessions[self.number]
-        self._waiting.clear()
-        self._parser = Parser()
-        self.transaction = None
-        running = list(self._running)
-        self._running.clear()
-        for request in running:
-            if request.cancel is not None:
-                request.cancel()
-        self.clear_states()
-        self.login.close()
-        if self.established:
-            self.broker.close()
 
     # called by handlers
 
@@ -262,16 +211,6 @@ class Session:
         self._reply(request, reply)
         return True
 
-    def state(self, kind: Callable[[Session], S]) -> S:
-        """Return a feature's state on this connection, which is `kind(session)` on first use.
-
-        If it has a `close` method, RESET and a disconnect call it.
-        """
-        state = self._states.get(kind)
-        if state is None:
-            state = self._states[kind] = kind(self)
-        return cast(S, state)
-
     def shared(self, kind: Callable[[Context], S]) -> S:
         """Return a feature's state for all connections of this node, which is `kind(context)` on first use."""
         state = self.context.states.get(kind)
@@ -280,6 +219,7 @@ class Session:
         return cast(S, state)
 
     def clear_states(self) -> None:
+        """Drop the features' state, and call `close` on each that has it."""
         states, self._states = self._states, {}
         for state in states.values():
             if hasattr(state, "close"):
@@ -291,17 +231,6 @@ class Session:
             self.deferred += encode(reply, self.protocol)
         elif not self.closing:
             self.write_buffer.append((encode(reply, self.protocol),))
-
-    def throttle(self, throttle_ms: int) -> None:
-        """Stop reading for a while."""
-        self.throttle_ms = max(self.throttle_ms, throttle_ms)
-
-    def close_after_replies(self) -> None:
-        """Start no more commands, and disconnect when the running ones have replies."""
-        self._finishing = True
-
-    def new_login(self) -> Login:
-        return self.node.auth.new_login(self.peer_host, self._on_login_revoked)
 
     def log_in(self, login: Login) -> None:
         """Continue with a completed login. A change of user replaces the broker session."""
@@ -323,15 +252,6 @@ class Session:
             login.skip()
             self.log_in(login)
 
-    def disconnect(self, reason: str = "") -> None:
-        """Flush the output and close the socket. A reason is logged."""
-        if not self.closing:
-            if reason:
-                log = structlog.get_logger("plait.gateways.redis")
-                log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
-            self.close()
-            self.driver.session_closing()
-
     def error_reply(self, error: Exception) -> RedisError:
         """Translate and count an error. Logs an unexpected exception."""
         if isinstance(error, PlaitError):
@@ -342,8 +262,11 @@ class Session:
         self.context.counters.errors[error.message.partition(" ")[0]] += 1
         return error
 
-    def _on_login_revoked(self, reason: str) -> None:
-        self.finish(Unavailable(reason))
+    def _release(self) -> None:
+        del self.context.sessions[self.number]
+        self._parser = Parser()
+        self.transaction = None
+        self.clear_states()
 
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
@@ -435,17 +358,3 @@ class Session:
         except Exception as error:  # a value that is not a reply is a bug
             request.output = encode(self.error_reply(error), self.protocol)
         self.proceed()
-
-    def _adjust(self) -> None:
-        """Pause or resume reading. It continues during a blocking command, so that a disconnect is noticed."""
-        if self.closing:
-            return
-        was_paused = self.reading_paused
-        self.reading_paused = (
-            self.write_buffer.full
-            or self._finishing
-            or self._held_bytes > limits.HELD_BYTES_MAX
-            or len(self._waiting) + len(self._running) > (limits.COMMANDS_MAX if self.established else 0)
-        )
-        if was_paused and not self.reading_paused:
-            self.driver.reading_resumed()

@@ -1,0 +1,152 @@
+"""The base of the sessions whose requests may overlap but are answered in order: Kafka's and Redis's."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
+
+import structlog
+
+from gateways.common.limits import ListenerLimits
+from gateways.common.session import Driver
+from gateways.common.write_buffer import WriteBuffer
+from node.broker import Broker, BrokerSession
+from node.broker.auth import Login
+from plait.wire.errors import PlaitError, Unavailable
+from replication.runtime.environment import Environment
+
+
+class Cancellable(Protocol):
+    cancel: Callable[[], None] | None
+
+
+W = TypeVar("W")
+R = TypeVar("R", bound=Cancellable)
+S = TypeVar("S")
+
+
+class PipelinedSession(ABC, Generic[W, R]):
+    """Backpressure, throttling and closing. `W` is a request that waits, and `R` one that has started."""
+
+    LOGGER: ClassVar[str]
+    REQUESTS_MAX: ClassVar[int]
+    HELD_BYTES_MAX: ClassVar[int]
+
+    broker: BrokerSession
+    """Set when the client has logged in."""
+
+    def __init__(
+        self, env: Environment, node: Broker, limits: ListenerLimits, client: str, driver: Driver
+    ) -> None:
+        self.env = env
+        self.node = node
+        """For logins and tasks. Handlers use `broker`, which checks permissions."""
+        self.client = client
+        """Identifies the connection to the broker."""
+        self.driver = driver
+        self.peer_host = driver.peer_host()
+        self.login = self.new_login()
+        self.established = self.closing = self.reading_paused = False
+        self.throttle_ms = self.bytes_received = 0
+        self.heartbeat_timeout_s = 0.0
+        high, low = limits.outbox_bytes_high, limits.outbox_bytes_low
+        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
+        self._waiting: deque[W] = deque()
+        self._running: deque[R] = deque()
+        self._held_bytes = 0
+        """The size of the waiting and the running requests."""
+        self._states: dict[object, Any] = {}
+        self._dispatching = self._finishing = False
+
+    # called by the driver
+
+    @property
+    @abstractmethod
+    def buffered_bytes(self) -> int: ...
+
+    @abstractmethod
+    def proceed(self) -> None:
+        """Send the responses that are next in order, and start the requests that may run."""
+
+    @abstractmethod
+    def finish(self, error: PlaitError) -> None: ...
+
+    @property
+    def has_requests(self) -> bool:
+        """Never true, because the session starts a waiting request as soon as it can."""
+        return False
+
+    @property
+    def mid_frame(self) -> bool:
+        return not self.reading_paused and self.buffered_bytes > 0
+
+    def send_heartbeat(self) -> None:
+        """Do nothing, because these protocols have no heartbeats."""
+
+    def take_throttle_ms(self) -> int:
+        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        return throttle_ms
+
+    def close(self) -> None:
+        if self.closing:
+            return
+        self.closing = True
+        self._waiting.clear()
+        running = list(self._running)
+        self._running.clear()
+        for request in running:
+            if request.cancel is not None:
+                request.cancel()
+        self._release()
+        self.login.close()
+        if self.established:
+            self.broker.close()
+
+    # called by handlers
+
+    def state(self, kind: Callable[[Self], S]) -> S:
+        """Return a feature's state on this connection, which is `kind(session)` on first use."""
+        state = self._states.get(kind)
+        if state is None:
+            state = self._states[kind] = kind(self)
+        return cast(S, state)
+
+    def new_login(self) -> Login:
+        return self.node.auth.new_login(self.peer_host, lambda reason: self.finish(Unavailable(reason)))
+
+    def throttle(self, throttle_ms: int) -> None:
+        """Stop reading for a while."""
+        self.throttle_ms = max(self.throttle_ms, throttle_ms)
+
+    def close_after_responses(self) -> None:
+        """Start no more requests, and disconnect when the running ones have responses."""
+        self._finishing = True
+
+    def disconnect(self, reason: str = "") -> None:
+        """Flush the output and close the socket. A reason is logged."""
+        if not self.closing:
+            if reason:
+                log = structlog.get_logger(self.LOGGER)
+                log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
+            self.close()
+            self.driver.session_closing()
+
+    @abstractmethod
+    def _release(self) -> None:
+        """Drop the buffered input and the features' state."""
+
+    def _adjust(self) -> None:
+        """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
+        if self.closing:
+            return
+        was_paused = self.reading_paused
+        self.reading_paused = (
+            self.write_buffer.full
+            or self._finishing
+            or self._held_bytes > self.HELD_BYTES_MAX
+            or len(self._waiting) + len(self._running) > (self.REQUESTS_MAX if self.established else 0)
+        )
+        if was_paused and not self.reading_paused:
+            self.driver.reading_resumed()
