@@ -240,6 +240,11 @@ def test_a_group_needs_read_permission_on_all_its_topics(tmp_path):
         assert [each.group_id for each in shop.call(LIST_GROUPS, 5).groups] == ["own"]
 
 
+def listed(prefix, *connections):
+    names = [each.group_id for raw in connections for each in raw.call(LIST_GROUPS, 5).groups]
+    return sorted(name for name in names if name.startswith(prefix))
+
+
 @pytest.mark.verify
 def test_a_rebalance_continues_through_the_loss_of_each_node(cluster, name):
     for victim in cluster.nodes:
@@ -259,6 +264,7 @@ def test_a_rebalance_continues_through_the_loss_of_each_node(cluster, name):
                 assert each.sync().assignment == b"kept"
             assert len(leader.join().members) == 2
             assert follower.finish_join().generation_id == leader.generation
-            listed = [each.group_id for raw in (first, second) for each in raw.call(LIST_GROUPS, 5).groups]
-            assert sorted(each for each in listed if each.startswith(group)) == [each.group for each in groups]
+            # A coordinator that moves between the two requests is listed twice or not at all, as in Kafka.
+            names = [each.group for each in groups]
+            wait_until(lambda group=group, names=names: listed(group, first, second) == names)
         victim.start()
