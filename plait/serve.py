@@ -382,6 +382,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             for each in gateways:
                 each.siblings = gateways
+                node.broker.overview.listeners.append(each.list_connections)
                 nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node
             metrics.sources.append(partial(client_metrics.put, listeners=gateways))

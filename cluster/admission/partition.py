@@ -282,6 +282,12 @@ class PartitionAdmission:
             return "backlog"
         return self._in_flight.blocks(size_bytes)
 
+    def lacks_disk_space(self, backlog: Backlog) -> bool:
+        """Return whether publishes are refused because no majority of the replicas has space."""
+        node = self._node
+        is_short = node.storage != "none" or bool(node.peer_disk_pressure)
+        return is_short and self._disk_blocks(self._replicas_storage(), backlog)
+
     def _disk_blocks(self, storage: Storage, backlog: Backlog) -> bool:
         return storage == "critical" or (storage == "low" and not self._frees_space(backlog))
 

@@ -72,11 +72,13 @@ class Connection:
         "_unsent",
         "_writer_idle",
         "_writer_wake",
+        "connected_ms",
         "number",
     )
 
     def __init__(self, number: int, stream: Stream, owner: ConnectionOwner) -> None:
         self.number = number
+        self.connected_ms = owner.clock.wall_ms()
         self._stream = stream
         self._owner = owner
         self._session: Session | None = None
@@ -95,6 +97,10 @@ class Connection:
         self._last_error: PlaitError | None = None
 
     # called by the listener
+
+    @property
+    def session(self) -> Session | None:
+        return self._session
 
     async def run(self) -> None:
         """Serve the client until it disconnects, violates the protocol, stalls or is shut down."""

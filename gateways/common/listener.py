@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import OrderedDict
-from collections.abc import Sequence
-from typing import ClassVar
+from collections.abc import Iterator, Sequence
+from typing import Any, ClassVar
 
 import structlog
 import trio
@@ -14,11 +14,13 @@ from gateways.common.connection import FINAL_ERROR_S, Connection
 from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Session
+from node.broker.overview_results import ConnectionInfo
 from plait.wire.errors import LimitReached, PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment, Stream
 
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors."""
+CLIENT_NAME_CHARACTERS_MAX = 200
 CHECKS_PER_TIMEOUT = 8
 """Heartbeat checks within one heartbeat timeout."""
 
@@ -104,6 +106,27 @@ class Listener(ABC):
     @abstractmethod
     def encode_refusal(self, error: PlaitError) -> bytes:
         """Encode an error for a client that gets no session."""
+
+    def identify(self, session: Any) -> tuple[str, str, str]:
+        """Return the user, namespace and client name of an established session, where the protocol has them."""
+        return "", "", ""
+
+    def list_connections(self, node: int) -> Iterator[ConnectionInfo]:
+        """Describe the connections that have completed their handshake."""
+        for connection in list(self._connections.values()):
+            if (session := connection.session) is not None and connection.number not in self._handshakes:
+                user, namespace, name = self.identify(session)
+                yield ConnectionInfo(
+                    node,
+                    connection.number,
+                    self.protocol,
+                    user,
+                    namespace,
+                    connection.peer_host(),
+                    name[:CLIENT_NAME_CHARACTERS_MAX].encode(errors="replace").decode(),
+                    connection.connected_ms,
+                    session.bytes_received,
+                )
 
     def check_heartbeats(self) -> None:
         for connection in self._connections.values():

@@ -24,6 +24,7 @@ from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.kafka_groups import KafkaGroups
 from node.broker.keys import KeyService
 from node.broker.offsets import CommittedOffsets
+from node.broker.overview import ClusterOverview
 from node.broker.publisher import Publisher
 from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
@@ -91,6 +92,7 @@ class Broker:
         self.replies = replies
         self.topology = topology
         self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
+        self.overview = ClusterOverview(metadata, tasks, clock, forwarder.peers, replicas, rpc.leaders)
         self.admin = TopicAdmin(
             metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions, visibility
         )

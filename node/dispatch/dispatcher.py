@@ -47,6 +47,10 @@ class _ConsumerPool:
     consumers: dict[str, Consumer] = field(default_factory=dict)
     ranked: bool = False
     """Whether any consumer has attached with a non-zero priority."""
+    granted_ms: int = 0
+    """When a consumer was last assigned records."""
+    polled_ms: int = 0
+    """When the last pull request ended."""
 
     def active(self) -> list[Consumer]:
         """Return the single active consumer as a one-element list.
@@ -295,6 +299,23 @@ class Dispatcher:
         pool = self._pools.get(subscription)
         return len(pool.consumers) if pool is not None else 0
 
+    def note_poll(self, subscription: str) -> None:
+        if (pool := self._pools.get(subscription)) is not None:
+            pool.polled_ms = self.now_ms
+
+    def activity(self, subscription: str) -> tuple[int, int]:
+        """Return the log times of a subscription's last assignment and last pull request in this term, or 0."""
+        pool = self._pools.get(subscription)
+        return (pool.granted_ms, pool.polled_ms) if pool is not None else (0, 0)
+
+    def is_out_of_credit(self, subscription: str, *, single: bool) -> bool:
+        """Return whether a subscription has consumers with a prefetch, none of which can take a record."""
+        pool = self._pools.get(subscription)
+        if pool is None or not any(each.prefetch for each in pool.consumers.values()):
+            return False
+        consumers = pool.active() if single else pool.consumers.values()
+        return all(each.paused or each.throttled or self._credit(pool, each) <= 0 for each in consumers)
+
     def _choose_in_pool(
         self,
         pool: _ConsumerPool,
@@ -351,6 +372,7 @@ class Dispatcher:
                 given = True
             if not given:
                 break
+            pool.granted_ms = self.now_ms
             # Round robin: move the consumer to the end.
             del pool.consumers[consumer.consumer_id]
             pool.consumers[consumer.consumer_id] = consumer

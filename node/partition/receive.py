@@ -265,6 +265,7 @@ class ReceiveHandler:
     def _remove(self, waiting: _Waiting) -> None:
         del self._waiting[waiting.request.owner]
         self._dispatcher.remove(waiting.consumer)
+        self._dispatcher.note_poll(waiting.request.subscription)
         if self._lifecycle.tracks_consumers and not self._state.usage.consumers:
             self._proposals.add([Command.TOUCH])
 

@@ -20,6 +20,7 @@ from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.kafka_groups import KafkaGroups
 from node.broker.keys import KeyService
 from node.broker.offsets import CommittedOffsets
+from node.broker.overview import ClusterOverview
 from node.broker.publisher import Publisher
 from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
@@ -60,6 +61,7 @@ class Services(Protocol):
     keys: KeyService
     logs: TopicLogs
     offsets: CommittedOffsets
+    overview: ClusterOverview
     permissions: PermissionAdmin
     producers: TransactionalProducers
     publisher: Publisher

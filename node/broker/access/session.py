@@ -14,6 +14,7 @@ from node.broker.access.kafka_groups import SessionKafkaGroups
 from node.broker.access.keys import SessionKeys
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.namespace import Namespace
+from node.broker.access.overview import SessionOverview
 from node.broker.access.pubsub import SessionPubSub
 from node.broker.access.services import Services
 from node.broker.access.stream_admin import SessionStreamAdmin
@@ -41,6 +42,7 @@ class BrokerSession:
         self.admin = SessionAdmin(broker, guard)
         self.topology = SessionTopology(broker, guard)
         self.cluster = SessionCluster(broker, guard)
+        self.overview = SessionOverview(broker, guard)
         self.permissions = SessionPermissions(broker, guard)
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)

@@ -1,0 +1,62 @@
+"""A session's overview, which has only what the user may see."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from node.broker.access.control import RIGHTS
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from node.broker.overview_results import ConnectionInfo, Destination, Overview
+from node.broker.requests import map_result, spawn_request
+from node.monitoring.totals import in_slices
+from replication.runtime.actor import Promise
+
+
+class SessionOverview:
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def get(self) -> Promise[Overview]:
+        """Return the queues, topics and groups that the user could also list."""
+        guard = self._guard
+        guard.require_login()
+        if guard.unrestricted and not (guard.names.prefix or guard.names.escapes):
+            return self._broker.overview.get()
+        return spawn_request(self._broker.tasks, "overview", self._visible())
+
+    def connections(self) -> Promise[list[ConnectionInfo]]:
+        """List all connections for an administrator, and otherwise the user's own."""
+        guard = self._guard
+        guard.require_login()
+
+        def visible(found: list[ConnectionInfo]) -> list[ConnectionInfo]:
+            return found if guard.unrestricted else [each for each in found if each.user == guard.user]
+
+        return map_result(self._broker.overview.connections(), visible)
+
+    async def _visible(self) -> Overview:
+        guard, names, clock = self._guard, self._guard.names, self._broker.overview.clock
+        found = await self._broker.overview.get().wait()
+        destinations = [
+            self._localize(each)
+            async for each in in_slices(clock, found.destinations)
+            if names.has(each.name) and guard.is_granted(each.name, *RIGHTS)
+        ]
+        groups = [
+            replace(each, name=names.unqualify(each.name), topics=[*map(names.unqualify, each.topics)])
+            async for each in in_slices(clock, found.groups)
+            if names.has(each.name)
+            and guard.may_share("read", each.name)
+            and all(guard.may(topic, "read") for topic in each.topics)
+        ]
+        return replace(found, destinations=destinations, groups=groups)
+
+    def _localize(self, destination: Destination) -> Destination:
+        short = self._guard.names.unqualify
+        subscriptions = [
+            each if each.kind == "redis" else replace(each, name=short(each.name))
+            for each in destination.subscriptions
+        ]
+        return replace(destination, name=short(destination.name), subscriptions=subscriptions)

@@ -1,0 +1,123 @@
+"""One node's part of the overview: the partitions and consumer groups that it leads.
+
+Reports come from the leaders' memory without a Raft round, so they do not wake idle partitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping
+from typing import NamedTuple
+
+from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
+from node.coordinator.group_coordinator import CoordinatorState
+from node.monitoring.totals import in_slices
+from node.partition.actor import Partition
+from node.partition.delivery_report import DeliveryReport, age_ms, is_disk_full, report_delivery
+from node.replicas import Replicas
+from plait.wire.errors import PlaitError
+from replication.group.driver import Group
+from replication.peers.peers import Peers
+from replication.runtime.environment import Clock
+
+
+class GroupReport(NamedTuple):
+    name: str
+    protocol: str
+    state: str
+    members: int
+    offsets: dict[int, dict[int, int]]
+    """Committed offsets by topic id and partition. A subscribed topic may have none."""
+
+
+class PartitionReport(NamedTuple):
+    start: int
+    end: int
+    records: int
+    size_bytes: int
+    under_replicated: bool
+    disk_full: bool
+    shared: dict[str, DeliveryReport]
+    redis: dict[bytes, DeliveryReport]
+    ages_ms: dict[int, int]
+    """The age of the record at each requested offset."""
+
+
+class LeaderReports:
+    def __init__(self, catalogue: Catalogue, replicas: Replicas, peers: Peers, clock: Clock, node_id: int) -> None:
+        self._catalogue = catalogue
+        self._replicas = replicas
+        self._peers = peers
+        self._clock = clock
+        self._node_id = node_id
+
+    async def groups(self) -> dict[int, list[GroupReport]]:
+        """Report the consumer groups of each coordinator partition, by Raft group."""
+        topic, reports = self._catalogue.topic(COORDINATOR_TOPIC), {}
+        for group in topic.groups if topic is not None else ():
+            coordinator = self._replicas.coordinator(group)
+            if coordinator is not None and coordinator.group is not None and self._leads(coordinator.group):
+                reports[group] = [each async for each in self._report_groups(coordinator.state)]
+        return reports
+
+    async def partitions(self, offsets: Mapping[int, Iterable[int]]) -> dict[int, PartitionReport]:
+        """Report partitions by Raft group, with the ages of the records at `offsets`."""
+        reports = {}
+        async for partition in in_slices(self._clock, self._replicas.all_partitions()):
+            if partition.failure is not None or not self._leads(partition.group):
+                continue
+            state, group, now_ns = partition.state, partition.group, self._clock.monotonic_ns()
+            now_ms = partition.log_time_ms(now_ns)
+            try:
+                redis = await _report_redis_groups(partition, now_ms) if state.stream_groups.groups else {}
+            except PlaitError:  # the log cannot be read, so the partition counts as unavailable
+                continue
+            reports[group.group] = PartitionReport(
+                state.start_offset,
+                state.next_offset,
+                state.backlog_records(),
+                state.backlog_bytes(),
+                group.lagging(now_ns) > 0,
+                is_disk_full(partition),
+                {name: report_delivery(partition, name, now_ms) for name in state.shared},
+                redis,
+                {offset: age_ms(partition, offset, now_ms) for offset in offsets.get(group.group, ())},
+            )
+        return reports
+
+    def is_up(self, node: int) -> bool:
+        return node == self._node_id or self._peers.is_up(node)
+
+    def _leads(self, group: Group) -> bool:
+        """An idle leader may not have stepped down yet after losing its quorum."""
+        return group.ready and group.has_quorum(self.is_up)
+
+    async def _report_groups(self, state: CoordinatorState) -> AsyncIterator[GroupReport]:
+        names = sorted({*state.classic.names(), *state.groups.names(), *state.positions.names()})
+        async for name in in_slices(self._clock, names):
+            stored = state.positions
+            offsets = {topic_id: dict(stored.positions(name, topic_id)) for topic_id in stored.topic_ids(name)}
+            if (assigned := state.groups.group(name)) is not None:
+                is_kafka = any(member.kafka for member in assigned.members.values())
+                offsets = {topic_id: {} for topic_id in assigned.partitions} | offsets
+                protocol = "kafka" if is_kafka else "native"
+                yield GroupReport(name, protocol, assigned.state, len(assigned.members), offsets)
+            elif (classic := state.classic.group(name)) is not None and classic.members:
+                topics = filter(None, map(self._catalogue.topic, classic.topics))
+                offsets = {topic.topic_id: {} for topic in topics} | offsets
+                yield GroupReport(name, "kafka", classic.state, len(classic.members), offsets)
+            elif offsets:
+                yield GroupReport(name, "kafka" if stored.is_kafka_group(name) else "native", "Empty", 0, offsets)
+
+
+async def _report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, DeliveryReport]:
+    state, reports = partition.state, {}
+    for name, group in list(state.stream_groups.groups.items()):
+        is_current = group.last_id >= state.stream.last_id
+        oldest = cursor = state.next_offset if is_current else await partition.stream.seek(group.last_id + 1)
+        if group.pending:
+            oldest = await partition.stream.seek(next(group.pending.ids()))
+        unread, pending = state.stream.count(cursor, state.next_offset), len(group.pending)
+        stuck = ["no_consumers"] if unread and not group.consumers else []
+        age = age_ms(partition, min(oldest, cursor), now_ms) if unread or pending else 0
+        reports[name] = DeliveryReport(unread + pending, pending, 0, len(group.consumers), age, stuck)
+    return reports

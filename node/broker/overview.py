@@ -1,0 +1,166 @@
+"""The cluster-wide overview of queues, topics, groups and connections, collected from all reachable nodes.
+
+Names come from the local catalogue and figures from the leaders' memory, so no quorum is needed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
+
+import trio
+from msgspec import msgpack
+
+from node.broker.leader_reports import GroupReport, LeaderReports, PartitionReport
+from node.broker.overview_results import ConnectionInfo, Group, Overview
+from node.broker.overview_rows import build_destination
+from node.broker.requests import spawn_request
+from node.groups.leader_cache import LeaderCache
+from node.metadata.service import Metadata
+from node.monitoring.totals import in_slices
+from node.replicas import Replicas
+from plait.wire.errors import BadRequest, PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+T = TypeVar("T")
+CHANNEL = "overview"
+"""Peer channel. A node of an older version refuses it, and is listed as missing."""
+PEER_TIMEOUT_MS = 2_000
+CACHE_MS = 1_000
+
+
+class ClusterOverview:
+    """`Broker.overview`. Its cost depends on the number of partitions, but not on the number of callers."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        tasks: Tasks,
+        clock: Clock,
+        peers: Peers,
+        replicas: Replicas,
+        leaders: LeaderCache,
+    ) -> None:
+        self.listeners: list[Callable[[int], Iterable[ConnectionInfo]]] = []
+        """Each takes this node's id and lists the connections of one gateway."""
+        self.clock = clock
+        self._node_id = metadata.node_id
+        self._catalogue = metadata.catalogue
+        self._tasks = tasks
+        self._peers = peers
+        self._replicas = replicas
+        self._leaders = leaders
+        self._local = LeaderReports(metadata.catalogue, replicas, peers, clock, metadata.node_id)
+        self._lock = trio.Lock()
+        self._cached: Overview | None = None
+        self._cached_ns = 0
+        peers.serve(CHANNEL, self._serve)
+
+    def get(self) -> Promise[Overview]:
+        """Return an overview that is at most about CACHE_MS old."""
+        return spawn_request(self._tasks, "overview", self._get())
+
+    def connections(self) -> Promise[list[ConnectionInfo]]:
+        """List the client connections of all nodes that respond."""
+        return spawn_request(self._tasks, "connections", self._connections())
+
+    def lacks_quorum(self, group: int) -> bool:
+        """Return whether this node cannot reach a majority of a Raft group's replicas."""
+        nodes = self._nodes(group)
+        return bool(nodes) and 2 * sum(map(self._local.is_up, nodes)) <= len(nodes)
+
+    def _nodes(self, group: int) -> list[int]:
+        own = [self._node_id] if self._replicas.group(group) is not None else []
+        return [*self._leaders.replicas(group), *own]
+
+    async def _get(self) -> Overview:
+        async with self._lock:
+            if self._cached is None or self.clock.monotonic_ns() - self._cached_ns >= CACHE_MS * 1_000_000:
+                self._cached = await self._collect()
+                self._cached_ns = self.clock.monotonic_ns()
+            return self._cached
+
+    async def _collect(self) -> Overview:
+        """Ask for the committed offsets first, so that the partition leaders can report their ages."""
+        catalogue, up = self._catalogue, self._peers.nodes_up()
+        coordinators = await self._ask(up, "groups", None, dict[int, list[GroupReport]])
+        merged = {group: found for each in coordinators.values() for group, found in each.items()}
+        groups = sorted((each for found in merged.values() for each in found), key=lambda each: each.name)
+        readers: defaultdict[int, list[GroupReport]] = defaultdict(list)
+        offsets: defaultdict[int, set[int]] = defaultdict(set)
+        async for group in in_slices(self.clock, groups):
+            for topic in filter(None, map(catalogue.topic_by_id, group.offsets)):
+                if topic.kind == "topic":
+                    readers[topic.topic_id].append(group)
+                    for number, raft_group in enumerate(topic.groups):
+                        offsets[raft_group].add(group.offsets[topic.topic_id].get(number, 0))
+        time_ms = self.clock.wall_ms()
+        responsive = [node for node in up if node in coordinators]
+        leaders = await self._ask(responsive, "partitions", offsets, dict[int, PartitionReport])
+        partitions = {group: report for each in leaders.values() for group, report in each.items()}
+        silent = set(up).difference(leaders)
+        destinations, lags, topics = [], Counter[str](), defaultdict[str, list[str]](list)
+        listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
+        async for topic in in_slices(self.clock, listed):
+            outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
+            reports = [partitions.get(group) for group in topic.groups]
+            shared = catalogue.subscriptions.of_topic(topic.topic_id)
+            replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
+            destinations.append(build_destination(topic, replicas, reports, outages, shared, reading))
+            for each in destinations[-1].subscriptions:
+                if each.kind in ("group", "stream"):
+                    lags[each.name] += each.backlog
+                    topics[each.name].append(topic.name)
+        return Overview(
+            time_ms,
+            destinations,
+            [Group(g.name, g.protocol, g.state, g.members, topics[g.name], lags[g.name]) for g in groups],
+            [node.node_id for node in catalogue.nodes() if node.node_id not in leaders],
+        )
+
+    def _outage(self, group: int, silent: set[int]) -> str:
+        """Return why a partition has no report, or "" if a `silent` node, which is up, may be its leader."""
+        if self.lacks_quorum(group):
+            return "no_quorum"
+        return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
+
+    async def _connections(self) -> list[ConnectionInfo]:
+        found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
+        return [each for node in sorted(found) for each in found[node]]
+
+    async def _ask(self, peers: Iterable[int], request: str, argument: Any, result: type[T]) -> dict[int, T]:
+        """Return the response of this node and of each of `peers` that gives one."""
+        payload = [msgpack.encode(argument)]
+        calls = {node: self._peers.call(node, CHANNEL, [request], payload, PEER_TIMEOUT_MS) for node in peers}
+        responses = {self._node_id: await self._handle(request, argument)}
+        for node, call in calls.items():
+            try:
+                responses[node] = msgpack.decode((await call.wait())[1], type=result)
+            except PlaitError:
+                continue
+        return responses
+
+    def _handle(self, request: str, argument: Any) -> Awaitable[Any]:
+        match request:
+            case "groups":
+                return self._local.groups()
+            case "partitions":
+                return self._local.partitions(argument)
+            case "connections":
+                return self._local_connections()
+        raise BadRequest(f"unknown request {request!r:.60} on channel {CHANNEL}")
+
+    async def _local_connections(self) -> list[ConnectionInfo]:
+        return [
+            each for listener in self.listeners async for each in in_slices(self.clock, listener(self._node_id))
+        ]
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        async def respond() -> Response:
+            return [], [msgpack.encode(await self._handle(head[0], msgpack.decode(payload)))]
+
+        return spawn_request(self._tasks, "overview report", respond())

@@ -1,0 +1,79 @@
+"""The reasons why a queue, topic or subscription is stuck, in the words that `describe` and the console show."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from node.partition.delivery_report import POLLED_MS
+
+
+@dataclass(frozen=True, slots=True)
+class Stuck:
+    """One reason why messages are not moving. `code` is stable; the sentences may change."""
+
+    code: str
+    message: str
+    advice: str
+
+
+_REASONS = (
+    Stuck(
+        "no_quorum",
+        "No quorum: a majority of a partition's replicas is unreachable.",
+        "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`.",
+    ),
+    Stuck(
+        "no_leader",
+        "No leader: a partition is electing one, or its storage is damaged.",
+        "If this lasts more than a few seconds, check `plait cluster status` and the nodes' logs.",
+    ),
+    Stuck(
+        "disk_full",
+        "Disk full: publishes are refused because too few replicas have free space.",
+        "Add disk space, or free some by consuming, purging or shortening retention.",
+    ),
+    Stuck("paused", "Paused: messages are accepted but not delivered.", "Run `plait queue resume`."),
+    Stuck(
+        "no_consumers",
+        f"No consumers: messages are ready, but none is attached or has polled in the last {POLLED_MS // 1000} s.",
+        "Start a consumer.",
+    ),
+    Stuck(
+        "prefetch_full",
+        "Prefetch full: messages are ready, but no consumer can take more until it acknowledges some.",
+        "Check that the consumers acknowledge their messages, raise their prefetch, or add consumers.",
+    ),
+    Stuck(
+        "blocked_group",
+        "Blocked message group: messages wait behind an unacknowledged or delayed message of their group.",
+        "Acknowledge or reject the group's first message, or wait for its lease or delay to end.",
+    ),
+    Stuck(
+        "rate_limited",
+        "Rate limited: deliveries have reached the queue's limit.",
+        "Raise the max_deliver_records_per_s setting.",
+    ),
+    Stuck(
+        "delayed",
+        "Delayed: the remaining messages wait for their delivery time or a retry delay.",
+        "Wait until they are due.",
+    ),
+    Stuck(
+        "dead_letters_blocked",
+        "Dead letters blocked: they cannot move to the dead-letter queue.",
+        "Check that the dead-letter queue exists and accepts messages.",
+    ),
+)
+
+
+def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
+    """Combine the codes of several partitions, most serious first. `consumers` is their highest count."""
+    found = set(codes)
+    if not found:
+        return []
+    if consumers:  # a pull consumer need not visit every partition
+        found.discard("no_consumers")
+    if "paused" in found:
+        found -= {"prefetch_full", "rate_limited"}
+    return [each for each in _REASONS if each.code in found]
