@@ -1,0 +1,1 @@
+"""The Python half of scripts/compose-check."""
