@@ -262,6 +262,17 @@ class PartitionAdmission:
                 break
         return results
 
+    def resource_refusal(self) -> Refuse | None:
+        """Return the refusal for data that no queue limit applies to, if disk space or memory is short."""
+        node = self._node
+        if node.storage in ("low", "critical"):
+            return Refuse("storage_full", STORAGE_FULL_RETRY_MS)
+        if node.peer_disk_pressure and self._replicas_storage() in ("low", "critical"):
+            return Refuse("replicas_full", STORAGE_FULL_RETRY_MS)
+        if node.storage == "busy" or node.memory_percent >= 100:
+            return Refuse("storage_busy" if node.storage == "busy" else "memory", NODE_RETRY_MS)
+        return None
+
     # Limit checks
 
     def _blocked(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Reason | None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from gateways.native import browse, exchanges, permissions, receive, transactions
+from gateways.native import browse, exchanges, partition_transfer, permissions, receive, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.auth import USER_HANDLERS, login_handlers
 from gateways.native.fetch import Fetch
@@ -325,6 +325,7 @@ HANDLERS: dict[int, Handler] = {
     messages.DELETE_GROUP: delete_group,
     **browse.HANDLERS,
     **exchanges.HANDLERS,
+    **partition_transfer.HANDLERS,
     **permissions.HANDLERS,
     **receive.HANDLERS,
     **transactions.HANDLERS,
@@ -332,4 +333,4 @@ HANDLERS: dict[int, Handler] = {
     **topic_subscriptions.HANDLERS,
     **QUEUE_ADMIN_HANDLERS,
 }
-"""Handlers by request kind. Only the publish requests have a payload."""
+"""Handlers by request kind. Only the publish requests and IMPORT_PAGE have a payload."""

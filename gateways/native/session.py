@@ -23,10 +23,12 @@ from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.exchanges import PublishToExchange
 from plait.wire.frames import FrameReader
+from plait.wire.partition_transfer import IMPORT_PAGE
 from plait.wire.users import AUTHENTICATE
 from replication.runtime.actor import Promise
 
 T = TypeVar("T")
+_PAYLOAD_KINDS = frozenset((messages.PUBLISH, PublishToExchange.KIND, IMPORT_PAGE))
 Handler = Callable[["Session", Any, memoryview], None]
 
 
@@ -319,7 +321,7 @@ class Session:
                     if self.hello is None
                     else "the login is not complete; the connection ends"
                 )
-            if payload and kind != messages.PUBLISH and kind != PublishToExchange.KIND:
+            if payload and kind not in _PAYLOAD_KINDS:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             self.consumers.on_request(request)
             self._handlers[kind](self, request, payload)

@@ -25,6 +25,7 @@ from node.broker.kafka_groups import KafkaGroups
 from node.broker.keys import KeyService
 from node.broker.offsets import CommittedOffsets
 from node.broker.overview import ClusterOverview
+from node.broker.partition_transfer import PartitionTransfers
 from node.broker.publisher import Publisher
 from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
@@ -108,6 +109,7 @@ class Broker:
         self.pubsub = PubSub(metadata, tasks, forwarder.peers)
         self.reader = Reader(metadata, resolver, rpc)
         self.logs = TopicLogs(metadata, resolver, rpc, tasks, replicas)
+        self.transfers = PartitionTransfers(metadata, resolver, rpc, tasks)
         self.streams = Streams(metadata, resolver, rpc, tasks, forwarder, limits)
         self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(

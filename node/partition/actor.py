@@ -25,7 +25,9 @@ from node.partition.clock import LogClock
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.delivery_policy import DeliveryPolicy
+from node.partition.exporter import Exporter
 from node.partition.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
+from node.partition.importer import Importer
 from node.partition.leader import PartitionLeader
 from node.partition.log_cleaner import LogCleaner
 from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
@@ -105,6 +107,9 @@ class Partition(Actor):
         self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(context, self.state, log)
+        self.exporter = Exporter(self, context, log)
+        self.importer = Importer(self, context)
+        self.tasks = context.tasks
 
     def driven_by(self, group: Group) -> None:
         self.group = group
@@ -252,12 +257,14 @@ class Partition(Actor):
                 completed.extend(leader.proposals.pop_applied(entry, results))
         if self.state.start_offset != start_offset and not self.state.is_queue:  # a stream append can trim
             self.retention.release_pending = True
+        if self.state.imported.is_active:
+            self.importer.decode_ahead()
         if self.state.discards.unreported:
             self.report_discards()
         has_new_records = (self.state.last_stable_offset, self.state.next_offset) != before
         if leader is not None:
             leader.proposals.notify(completed)
-            if self.failure is None:
+            if self.failure is None and self.leader is leader:  # a finished import replaces the leader
                 leader.after_apply(has_new_records)
                 return
         if has_new_records:
@@ -284,7 +291,7 @@ class Partition(Actor):
         self.retention.release_pending = True
 
     def live_entries(self) -> Sequence[Range]:
-        return self.state.live_entries()
+        return self.exporter.with_pinned(self.state.live_entries())
 
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""

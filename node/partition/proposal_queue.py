@@ -19,6 +19,7 @@ from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal
+from replication.runtime.actor import Promise
 
 _logger = structlog.get_logger("plait.partition")
 
@@ -41,6 +42,7 @@ class ProposalQueue:
         self._state = state
         self._publishes = publishes
         self._soft = soft
+        self._import_end = state.imported.end  # the base offsets of entries must never decrease
         self.commands: list[QueuedCommand] = []
         """Commands for the next `flush`."""
         self.in_flight: deque[tuple[int, list[Waiter]]] = deque()
@@ -72,7 +74,7 @@ class ProposalQueue:
         for chunk in pack_entries(ordered, self._state.cost, self._state.split_item) if ordered else ():
             commands = [command for command, _ in chunk]
             payload = encode_commands(publishes.log_time_ms, commands, self._context.features())
-            proposals.append(Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload))
+            proposals.append(Proposal(KIND_COMMANDS, publishes.proposed_next or self._import_end, 0, payload))
             waiters.append([waiter for _, waiter in chunk])
         self.commands.clear()
         if not proposals:
@@ -86,6 +88,18 @@ class ProposalQueue:
         self.in_flight.extend(enumerate(waiters, first))
         publishes.proposals.clear()
         return True
+
+    def propose_import(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:
+        """Propose an import's entries now, and refuse publishes from here on. Raises NotLeader or Overloaded.
+
+        The promise resolves when the last entry is applied.
+        """
+        applied: Promise[Any] = Promise()
+        first = group.propose(proposals, self._term)
+        self._publishes.is_importing = True
+        self._import_end = proposals[-1].base_offset + proposals[-1].record_count
+        self.in_flight.append((first + len(proposals) - 1, [applied.complete]))
+        return applied
 
     def pop_applied(self, entry: Entry, results: Iterable[Any]) -> Iterable[tuple[Waiter, Any]]:
         """Return (callback, result) pairs for an applied entry, or nothing if this leader did not propose it."""

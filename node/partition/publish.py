@@ -62,6 +62,8 @@ OUTBOX_BYTES_MIN = 64 << 20
 """A bounded queue rejects publishes once its pending dead letters reach both this size and its byte limit."""
 OUTBOX_RETRY_MS = 500
 """Retry delay suggested when a queue has too many pending dead letters."""
+RESTORE_RETRY_MS = 1_000
+"""Retry delay suggested while a partition is being restored."""
 
 
 @dataclass(slots=True)
@@ -128,6 +130,8 @@ class PublishHandler:
         """Whether records must have keys because the topic is compacted."""
         self.stamps_append_time = False
         """Whether the leader replaces the producer's timestamps with its own (Kafka's LogAppendTime)."""
+        self.is_importing = False
+        """Whether publishes are refused because a backup is being restored (node/partition/importer.py)."""
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""
         self._name = name
@@ -151,6 +155,7 @@ class PublishHandler:
     def begin_term(self, log_time_ms: int) -> None:
         """Reset for a new term. The whole log must have been applied."""
         self.log_time_ms = log_time_ms
+        self.is_importing = self._state.imported.is_active
         self._producers = SpeculativeProducers(self._state.producers)
         self.proposed_next = self._state.next_offset
         self._unleasable.clear()
@@ -337,6 +342,10 @@ class PublishHandler:
         if publish.promise.abandoned and not publish.retries:
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
+            return
+        if self.is_importing:
+            cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
+            self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return
         if publish.appends is not None:
             self._propose_appends(publish, publish.appends, now_ns)

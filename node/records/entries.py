@@ -223,8 +223,16 @@ class Command(IntEnum):
     STREAM_CONFIGURE = 242
     """(seconds or None, tokens per producer or None): set how long idempotent appends are remembered."""
 
+    IMPORT_BEGIN = 260
+    """(export id, snapshot size): begin an import. Batches up to IMPORT_FINISH keep their exported offsets."""
+    IMPORT_CHUNK = 261
+    """(bytes): add to the exported snapshot."""
+    IMPORT_FINISH = 262
+    """(): activate the exported snapshot (node/state/imported_state.py)."""
+
 
 COMMANDS_SINCE: dict[int, int] = {
+    **dict.fromkeys(range(Command.IMPORT_BEGIN, Command.IMPORT_FINISH + 1), ACCOUNTING_FEATURE),
     **dict.fromkeys(range(Command.STREAM_DELETE_REFERENCES, Command.STREAM_CONFIGURE + 1), ACCOUNTING_FEATURE),
     **dict.fromkeys(range(Command.STREAM_DELETE, Command.STREAM_SET_ID + 1), ACCOUNTING_FEATURE),
     Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,

@@ -9,6 +9,7 @@ from node.rpc import (
     groups,
     kafka_groups,
     partition,
+    partition_transfer,
     queues,
     receive,
     stream_groups,
@@ -72,6 +73,8 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     receive.ReceiveRpc,
     receive.CancelReceiveRpc,
     receive.SettleReceivedRpc,
+    partition_transfer.ExportPageRpc,
+    partition_transfer.ImportPageRpc,
     queues.QueueCountsRpc,
 )
 RPC_TYPES = {rpc.KIND: rpc for rpc in _TYPES}

@@ -38,6 +38,7 @@ from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
 from node.state.dedup import DedupTable
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.handlers.table import apply_command
+from node.state.import_progress import ImportProgress
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
@@ -77,6 +78,7 @@ class PartitionState:
         self.compaction = CompactionState()
         self.stream_marks = StreamMarks()
         self.stream_groups = StreamGroups()
+        self.imported = ImportProgress()
         self.shared: dict[str, SharedSubscription] = {}
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
@@ -114,7 +116,7 @@ class PartitionState:
     def live_entries(self) -> Sequence[Range]:
         """Return the offset ranges whose batches storage must retain."""
         if self.start_offset >= self.next_offset:
-            return []
+            return [(0, self.imported.end - 1)] if self.imported.end else []
         if self.is_queue:
             return self.shared[QUEUE_SUBSCRIPTION].live_ranges(self.next_offset)
         if not self.compaction:
@@ -215,6 +217,7 @@ class PartitionState:
             "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
             "heeded": self.barrier_version,
+            "imported": self.imported.snapshot(),
             "lost_several": {
                 name: sorted(each.window.lost_several)
                 for name, each in sorted(self.shared.items())
@@ -269,6 +272,7 @@ class PartitionState:
         state.compaction = CompactionState.restored(parts.get("compacted", ()))
         state.stream_marks = StreamMarks.restored(parts.get("stream", ()))
         state.stream_groups = yield from StreamGroups.restored(parts.get("stream_groups", ()))
+        state.imported = ImportProgress.restored(parts.get("imported", ()))
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
         for name, held in shared:
@@ -291,6 +295,9 @@ class PartitionState:
         return self.log_time_ms
 
     def _apply_batch(self, entry: Entry) -> tuple[int, int]:
+        if self.imported.is_active:  # the exported snapshot already accounts for this batch
+            self.imported.end = entry.base_offset + entry.record_count
+            return entry.base_offset, self.log_time_ms
         envelope = read_envelope(entry.payload)
         log_time_ms = self._advance_time(envelope.log_time_ms)
         batch = batch_of(entry.payload)

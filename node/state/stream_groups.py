@@ -94,4 +94,4 @@ def _encode(
     encoded = []
     for head, consumers, pending in groups:
         encoded.append([*head, consumers, (yield from pending)])
-    return [version, results, encoded] if results else []
+    return [version, results, encoded] if results or groups else []

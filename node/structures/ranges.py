@@ -92,6 +92,10 @@ class Ranges(Sequence[Range]):
     def __init__(self, edges: array[int]) -> None:
         self._edges = edges
 
+    @property
+    def edges(self) -> array[int]:
+        return self._edges
+
     def __len__(self) -> int:
         return len(self._edges) // 2
 

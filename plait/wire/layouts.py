@@ -8,6 +8,7 @@ from typing import Any
 from plait.wire import (
     browse,
     exchanges,
+    partition_transfer,
     permissions,
     queue_admin,
     receive,
@@ -29,6 +30,7 @@ REQUESTS: dict[int, Layout[Any]] = {
         transactions,
         queue_admin,
         receive,
+        partition_transfer,
         users,
         permissions,
         exchanges,
@@ -44,6 +46,7 @@ READ_ONLY: frozenset[type[Request]] = frozenset(
         *(requests.Heartbeat, requests.Groups, requests.DescribeGroup),
         *(subscribing.FetchMatching, subscribing.Position, browse.Peek, browse.Pending, browse.Trace),
         *(transactions.Transactions, transactions.DescribeTransaction, users.ListUsers),
+        partition_transfer.ExportPage,
         *(exchanges.DescribeExchange, exchanges.ListExchanges, exchanges.ListBindings),
     )
 )

@@ -400,10 +400,12 @@ R = TypeVar(
     Positioned,
     Assigned,
     Settled,
+    Ok,
 )
 
 
 def read_result(kind: type[R], response: Ok) -> R:
-    """Convert the fields of an OK response to the result class `kind`. Raises BadRequest."""
-    result: R = _RESULTS[kind].read(response.fields)
+    """Convert the fields of an OK response to the result class `kind`, unless that is `Ok`. Raises BadRequest."""
+    value: Any = response if kind is Ok else _RESULTS[kind].read(response.fields)
+    result: R = value
     return result

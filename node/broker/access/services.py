@@ -21,6 +21,7 @@ from node.broker.kafka_groups import KafkaGroups
 from node.broker.keys import KeyService
 from node.broker.offsets import CommittedOffsets
 from node.broker.overview import ClusterOverview
+from node.broker.partition_transfer import PartitionTransfers
 from node.broker.publisher import Publisher
 from node.broker.pubsub import PubSub
 from node.broker.queue_admin import QueueAdmin
@@ -75,6 +76,7 @@ class Services(Protocol):
     subscriptions: TopicSubscriptions
     topology: Topology
     transactions: BrokerTransactions
+    transfers: PartitionTransfers
     users: UserAdmin
 
     def when_current(self, request: Callable[[], Promise[T]]) -> Promise[T]: ...

@@ -15,6 +15,7 @@ from node.broker.access.keys import SessionKeys
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.namespace import Namespace
 from node.broker.access.overview import SessionOverview
+from node.broker.access.partition_transfer import SessionTransfers
 from node.broker.access.pubsub import SessionPubSub
 from node.broker.access.services import Services
 from node.broker.access.stream_admin import SessionStreamAdmin
@@ -56,6 +57,7 @@ class BrokerSession:
         self.pubsub = SessionPubSub(broker, guard)
         self.reader = SessionReader(broker, guard)
         self.logs = SessionLogs(broker, guard)
+        self.transfers = SessionTransfers(broker, guard)
         self.stream_groups = SessionStreamGroups(broker, guard)
         self.streams = SessionStreams(broker, guard)
         self.stream_admin = SessionStreamAdmin(broker, guard)

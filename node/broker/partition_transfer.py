@@ -1,0 +1,52 @@
+"""Export and import of whole partitions, for backup and restore (`Broker.transfers`)."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.metadata.service import Metadata
+from node.partition.exporter import ExportedPage
+from node.routing.rpc_client import RpcClient
+from node.rpc.base import Rpc
+from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc
+from plait.wire.errors import PlaitError
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Tasks
+
+T = TypeVar("T")
+
+
+class PartitionTransfers:
+    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
+        self._tasks = tasks
+        self._metadata = metadata
+        self._resolver = resolver
+        self._rpc = rpc
+
+    def export_page(
+        self, name: str, partition: int, export_id: str, offset: int, position: int
+    ) -> Promise[ExportedPage]:
+        """Read the page at a cursor, which is (0, 0) at first and then comes from the previous page."""
+        request = ExportPageRpc(export_id, offset, position)
+        return self._resolver.retry_if_stale(lambda: self._call(name, partition, request))
+
+    def import_page(self, name: str, partition: int, page: bytes, hold: bool) -> Promise[bool]:
+        """Import a page, idempotently. Resolves with whether the partition is complete."""
+
+        async def run() -> bool:
+            await self._metadata.read_barrier()
+            request = ImportPageRpc(page, hold, self._metadata.catalogue.version)
+            return bool(await self._call(name, partition, request).wait())
+
+        return spawn_request(self._tasks, "import", run())
+
+    def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
+        try:
+            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            group = self._resolver.raft_group(name, partition, "")
+        except PlaitError as error:
+            return rejected(error)
+        return self._rpc.call(group, request)
