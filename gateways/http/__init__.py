@@ -1,1 +1,1 @@
-"""HTTP gateway for health checks and metrics."""
+"""The HTTP listener: health checks, metrics, the web console and its JSON API."""

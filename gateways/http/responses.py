@@ -1,57 +1,51 @@
-"""HTTP/1.1 response encoding (RFC 9110, RFC 9112), without I/O."""
+"""JSON responses and the headers that every response has."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from email.utils import formatdate
 from typing import Any
 
 import msgspec
 
-JSON = "application/json"
-REASONS = {
-    200: "OK",
-    400: "Bad Request",
-    404: "Not Found",
-    405: "Method Not Allowed",
-    408: "Request Timeout",
-    413: "Content Too Large",
-    414: "URI Too Long",
-    431: "Request Header Fields Too Large",
-    500: "Internal Server Error",
-    503: "Service Unavailable",
-    505: "HTTP Version Not Supported",
-}
+from gateways.common.http.messages import HttpResponse
+
+CONTENT_SECURITY_POLICY = (
+    "default-src 'self'; img-src 'self' data:; object-src 'none'; base-uri 'none'; form-action 'none'; "
+    "frame-ancestors 'none'"
+)
+_COMMON_HEADERS = (
+    "Cache-Control: no-store\r\n"
+    "X-Content-Type-Options: nosniff\r\n"
+    f"Content-Security-Policy: {CONTENT_SECURITY_POLICY}\r\n"
+    "X-Frame-Options: DENY\r\n"
+    "Cross-Origin-Resource-Policy: same-origin\r\n"
+    "Referrer-Policy: same-origin\r\n"
+)
 
 
-@dataclass(frozen=True, slots=True)
-class Response:
-    status: int
-    content_type: str
-    body: bytes
-    headers: dict[str, str] = field(default_factory=dict)
+class Refusal(Exception):
+    """An error response. `headers` are lines that each end in CRLF."""
+
+    def __init__(self, status: int, code: str, message: str, headers: str = "") -> None:
+        super().__init__(message)
+        self.response = json_response(status, {"error": message, "code": code}, headers)
 
 
-def json_response(status: int, value: Any, headers: dict[str, str] | None = None) -> Response:
-    return Response(status, JSON, msgspec.json.encode(value) + b"\n", headers or {})
+def response(status: int, content_type: str, body: bytes, headers: str = "") -> HttpResponse:
+    return HttpResponse(status, f"Content-Type: {content_type}\r\n{_COMMON_HEADERS}{headers}".encode(), body)
 
 
-def encode(response: Response, now_ms: int, *, keep_alive: bool, with_body: bool = True) -> bytes:
-    """Serialize a response. `now_ms` is wall time. Content-Length is set even if the body is omitted."""
-    lines = [
-        f"HTTP/1.1 {response.status} {REASONS[response.status]}",
-        f"Date: {http_date(now_ms)}",
-        f"Content-Type: {response.content_type}",
-        f"Content-Length: {len(response.body)}",
-        "Cache-Control: no-store",
-        "X-Content-Type-Options: nosniff",
-        f"Connection: {'keep-alive' if keep_alive else 'close'}",
-        *(f"{name}: {value}" for name, value in response.headers.items()),
-    ]
-    head = "\r\n".join(lines).encode("ascii") + b"\r\n\r\n"
-    return head + response.body if with_body else head
+def json_response(status: int, value: Any, headers: str = "") -> HttpResponse:
+    return response(status, "application/json", msgspec.json.encode(value) + b"\n", headers)
 
 
-def http_date(now_ms: int) -> str:
-    """Format wall time as an HTTP date (RFC 9110, 5.6.7): Sun, 06 Nov 1994 08:49:37 GMT."""
-    return formatdate(now_ms // 1_000, usegmt=True)
+def method_not_allowed(method: bytes, allowed: list[str]) -> Refusal:
+    methods = ", ".join(allowed)
+    message = f"{method.decode()} is not allowed: use {methods}"
+    return Refusal(405, "method_not_allowed", message, f"Allow: {methods}\r\n")
+
+
+def dated(undated: HttpResponse, now_ms: int) -> HttpResponse:
+    """Add a Date header. `now_ms` is wall time."""
+    date = f"Date: {formatdate(now_ms // 1_000, usegmt=True)}\r\n".encode()
+    return HttpResponse(undated.status, date + undated.headers, undated.body)

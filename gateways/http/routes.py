@@ -1,20 +1,29 @@
-"""HTTP routes: /healthz (liveness), /readyz (readiness), /metrics (Prometheus) and an index at /.
+"""HTTP routes: /healthz (liveness), /readyz (readiness), /metrics (Prometheus), the console and its API.
 
-A failed health check responds with status 503 and the reasons.
+A failed health check responds with status 503 and the reasons. The console's modules are imported on first use.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from gateways.http.responses import Response, json_response
+from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.http.policy import ConsolePolicy, check_origin
+from gateways.http.responses import Refusal, json_response, method_not_allowed, response
 from node.monitoring.health import Health
 from plait.version import __version__
+from replication.runtime.environment import Environment
+
+if TYPE_CHECKING:
+    from gateways.http.api.router import Api
+    from node.broker import Broker
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """Prometheus' text exposition format."""
-METHODS = ("GET", "HEAD")
+READ_METHODS = (b"GET", b"HEAD")
+API_PREFIX = "/api/"
+STATIC_PREFIX = "/static/"
 
 Scrape = Callable[[], Awaitable[bytes]]
 
@@ -22,40 +31,99 @@ Scrape = Callable[[], Awaitable[bytes]]
 class HttpRoutes:
     """Dispatches requests by path. Also works while the node is starting or stopping."""
 
-    def __init__(self, health: Health, scrape: Scrape) -> None:
+    def __init__(self, env: Environment, health: Health, scrape: Scrape, policy: ConsolePolicy) -> None:
+        self.broker: Broker | None = None
+        """Set while the node serves clients."""
+        self._env = env
         self._health = health
         self._scrape = scrape
-        self._handlers: dict[str, Callable[[], Awaitable[Response]]] = {
+        self._policy = policy
+        self._api: Api | None = None
+        self._handlers: dict[str, Callable[[], Awaitable[HttpResponse]]] = {
             "/": self._index,
             "/healthz": self._healthz,
             "/readyz": self._readyz,
             "/metrics": self._metrics,
         }
 
-    async def respond(self, method: str, path: str) -> Response:
-        handler = self._handlers.get(path)
-        if handler is None:
-            return json_response(404, {"error": f"there is no page {path}", "pages": list(self._handlers)})
-        if method not in METHODS:
-            allowed = ", ".join(METHODS)
-            return json_response(405, {"error": f"{method} is not allowed: use {allowed}"}, {"Allow": allowed})
-        return await handler()
+    @property
+    def serves_console(self) -> bool:
+        return not self._policy.why_disabled(self._login_required)
 
-    async def _index(self) -> Response:
+    @property
+    def _login_required(self) -> bool:
+        return self.broker is not None and self.broker.auth.required
+
+    async def respond(self, request: HttpRequest) -> HttpResponse:
+        """Raises Refusal."""
+        path, query = split_target(request.target)
+        if path.startswith(API_PREFIX):
+            self._check_console(request)
+            check_origin(request.headers)
+            return await self._open_api().respond(request, path, query)
+        if request.body:
+            raise Refusal(413, "bad_request", "requests with a body are not supported")
+        if path not in self._handlers and not path.startswith(STATIC_PREFIX):
+            return json_response(404, {"error": f"there is no page {path}", "pages": list(self._handlers)})
+        if request.method not in READ_METHODS:
+            raise method_not_allowed(request.method, ["GET", "HEAD"])
+        if path.startswith(STATIC_PREFIX):
+            return await self._asset(request, path.removeprefix(STATIC_PREFIX))
+        if path == "/" and b"text/html" in request.headers.get(b"accept", b""):
+            if self.serves_console:
+                return await self._asset(request, "index.html")
+            return await self._index(console=self._policy.why_disabled(self._login_required))
+        return await self._handlers[path]()
+
+    def _check_console(self, request: HttpRequest) -> None:
+        if self.broker is None and self._policy.mode != "off" and not self._policy.loopback:
+            raise self._not_serving()  # only an open node knows whether authentication is on
+        self._policy.check(request.headers, self._login_required)
+
+    def _open_api(self) -> Api:
+        if self.broker is None:
+            raise self._not_serving()
+        if self._api is None:
+            from gateways.http.api.router import Api
+
+            self._api = Api(self._env, self.broker)
+        return self._api
+
+    def _not_serving(self) -> Refusal:
+        reasons = "; ".join(self._health.readiness_failures()) or "it is starting"
+        return Refusal(503, "unavailable", f"this node does not serve clients now: {reasons}")
+
+    async def _asset(self, request: HttpRequest, name: str) -> HttpResponse:
+        from gateways.http.assets import read_asset
+
+        self._check_console(request)
+        return await read_asset(self._env.tasks, name)
+
+    async def _index(self, **more: str) -> HttpResponse:
         pages = [path for path in self._handlers if path != "/"]
         return json_response(
-            200, {"broker": "plait", "version": __version__, **self._health.details(), "pages": pages}
+            200, {"broker": "plait", "version": __version__, **self._health.details(), "pages": pages, **more}
         )
 
-    async def _healthz(self) -> Response:
+    async def _healthz(self) -> HttpResponse:
         return self._health_response("healthy", self._health.liveness_failures())
 
-    async def _readyz(self) -> Response:
+    async def _readyz(self) -> HttpResponse:
         return self._health_response("ready", self._health.readiness_failures())
 
-    async def _metrics(self) -> Response:
-        return Response(200, METRICS_TYPE, await self._scrape())
+    async def _metrics(self) -> HttpResponse:
+        return response(200, METRICS_TYPE, await self._scrape())
 
-    def _health_response(self, check: str, reasons: list[str]) -> Response:
+    def _health_response(self, check: str, reasons: list[str]) -> HttpResponse:
         body: dict[str, Any] = {check: not reasons, "reasons": reasons, **self._health.details()}
         return json_response(503 if reasons else 200, body)
+
+
+def split_target(target: bytes) -> tuple[str, str]:
+    """Return the undecoded path and query of a target in origin or absolute form (RFC 9112, 3.2)."""
+    text = target.decode("latin-1")
+    if not text.startswith("/") and "://" in text:
+        _, slash, rest = text.partition("://")[2].partition("/")
+        text = slash + rest or "/"
+    path, _, query = text.partition("#")[0].partition("?")
+    return path, query

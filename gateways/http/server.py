@@ -1,186 +1,145 @@
-"""HTTP server for health checks and metrics, with one task per connection.
-
-The server must respond when everything else is failing, so it needs no node, disk or quorum.
-"""
+"""The HTTP listener. It must respond when everything else is failing, so it needs no node, disk or quorum."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from typing import Any, cast
 
-import structlog
 import trio
 
-from gateways.http.limits import HttpLimits
-from gateways.http.requests import HttpError, Request, RequestReader
-from gateways.http.responses import Response, encode, json_response
-from gateways.http.routes import HttpRoutes
+from gateways.common.connection import Connection
+from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
+from gateways.common.http.server import HttpListener
+from gateways.common.http.session import HttpSession
+from gateways.common.limits import ListenerLimits
+from gateways.http.responses import Refusal, dated, json_response
+from gateways.http.routes import READ_METHODS, HttpRoutes, split_target
 from replication.runtime.environment import Environment, Stream, TlsRequired
 
-READ_BYTES = 4 * 1024
-LINGER_S = 1.0
-"""How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
-client could miss the response.
-"""
-LINGER_BYTES_MAX = 1024 * 1024
-"""Maximum input that a closing connection reads and discards while it waits for the client to close."""
-ACCEPT_BACKOFF_MS = 100
-"""Pause after accept() fails, for example for lack of file descriptors."""
+CONNECTIONS_MAX = 64
+"""Maximum open connections. A new one evicts the least recently used, so that health checks get through."""
+BODY_BYTES_MAX = 2 << 20
+"""Maximum size of a request body, which fits a message of 1 MiB in base64."""
+INPUT_BYTES_MAX = 16 << 20
+"""Maximum bytes of unfinished requests on all connections."""
+REQUEST_STALL_S = 5.0
+"""Silence allowed in the middle of a request. Exceeding it gives status 408."""
+RESPONSE_S = 10.0
+"""Timeout for building a response, and separately for sending it."""
 PROBE_PATHS = ("/healthz", "/readyz")
 """Paths that a TLS port also serves in plaintext, because health checkers have no certificates."""
 
-_logger = structlog.get_logger("plait.gateways.http")
 
-
-class HttpGateway:
-    """Serves HTTP on one address. Call `start`, then `run` in a task until cancelled."""
+class HttpGateway(HttpListener):
+    protocol = "http"
+    logger_name = "plait.gateways.http"
+    body_bytes_max = BODY_BYTES_MAX
 
     def __init__(
-        self, env: Environment, routes: HttpRoutes, host: str, port: int, limits: HttpLimits | None = None
+        self, env: Environment, routes: HttpRoutes, host: str, port: int, connections_max: int = CONNECTIONS_MAX
     ) -> None:
-        self.limits = limits or HttpLimits()
-        self._clock = env.clock
-        self._network = env.network
-        self._routes = routes
-        self._address = (host, port)
-        self._listeners: list[trio.abc.Listener[Stream]] = []
-        self._connections: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
-        self._last_number = 0
-        self._accept_failing = False
-
-    @property
-    def connections(self) -> int:
-        return len(self._connections)
-
-    async def start(self) -> tuple[str, int]:
-        """Listen and return the bound (host, port). Raises OSError."""
-        self._listeners.extend(await self._network.listen(*self._address))
-        host, port = self._network.address_of(self._listeners[0])
-        _logger.info("listening", host=host, port=port)
-        return host, port
-
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as nursery:
-                for listener in self._listeners:
-                    nursery.start_soon(self._accept, listener, nursery)
-        finally:
-            with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
-                for listener in self._listeners:
-                    await listener.aclose()
-
-    async def _accept(self, listener: trio.abc.Listener[Stream], nursery: trio.Nursery) -> None:
-        while True:
-            try:
-                stream = await listener.accept()
-            except OSError as error:  # out of resources; clients wait in the listen backlog
-                if not self._accept_failing:
-                    _logger.warning("cannot accept", error=str(error), connections=len(self._connections))
-                self._accept_failing = True
-                await self._clock.sleep_until(self._clock.monotonic_ns() + ACCEPT_BACKOFF_MS * 1_000_000)
-                continue
-            self._accept_failing = False
-            self._last_number += 1
-            scope = self._connections[self._last_number] = trio.CancelScope()
-            if len(self._connections) > self.limits.connections_max:
-                self._connections.popitem(last=False)[1].cancel()
-            nursery.start_soon(self._serve, stream, self._last_number, scope, name="http connection")
-
-    async def _serve(self, stream: trio.abc.Stream, number: int, scope: trio.CancelScope) -> None:
-        try:
-            with scope:
-                try:
-                    await self._serve_requests(stream)
-                except TlsRequired as plaintext:
-                    await self._serve_requests(stream, plaintext)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the client disconnected
-        except Exception as error:  # a bug in one connection must not stop the gateway
-            _logger.error("connection failed", connection=number, exc_info=error)
-        finally:
-            self._connections.pop(number, None)
-            await trio.aclose_forcefully(stream)
-
-    async def _serve_requests(self, stream: trio.abc.Stream, plaintext: TlsRequired | None = None) -> None:
-        """Serve requests until the client disconnects, sends a bad request or times out."""
-        reader = RequestReader(self.limits)
-        while True:
-            try:
-                requests = await self._read_requests(stream, reader)
-            except HttpError as refusal:
-                await self._send_error(stream, refusal)
-                return
-            for request in requests:
-                if plaintext is not None and request.path not in PROBE_PATHS:
-                    plaintext.report()
-                    await self._send_error(stream, HttpError(400, "this port requires TLS, so use https://"))
-                    return
-                await self._respond(stream, request)
-                if not request.keep_alive:
-                    await _linger(stream)
-                    return
-            if reader.error is not None:
-                await self._send_error(stream, reader.error)
-                return
-            if not requests:
-                return
-
-    async def _read_requests(self, stream: trio.abc.Stream, reader: RequestReader) -> list[Request]:
-        """Read the next requests. Returns an empty list on EOF or idle timeout. Raises HttpError."""
-        limits = self.limits
-        if not reader.begun:
-            requests, eof = await self._read(stream, reader, limits.idle_s, until_begun=True)
-            if requests or eof or not reader.begun:
-                return requests
-        requests, eof = await self._read(stream, reader, limits.request_s, until_begun=False)
-        if not requests and not eof:
-            raise HttpError(408, f"the request was not complete within {limits.request_s:g} s")
-        return requests
-
-    async def _read(
-        self, stream: trio.abc.Stream, reader: RequestReader, limit_s: float, *, until_begun: bool
-    ) -> tuple[list[Request], bool]:
-        """Return (complete requests, whether the client closed). `until_begun` also stops at a partial request."""
-        with trio.move_on_after(limit_s):
-            while data := await stream.receive_some(READ_BYTES):
-                if requests := reader.feed(data):
-                    return requests, False
-                if until_begun and reader.begun:
-                    return [], False
-            return [], True
-        return [], False
-
-    async def _respond(self, stream: trio.abc.Stream, request: Request) -> None:
-        response: Response | None = None
-        try:
-            with trio.move_on_after(self.limits.answer_s):
-                response = await self._routes.respond(request.method, request.path)
-        except Exception as error:  # a bug in a handler fails only this request
-            _logger.error("page failed", path=request.path, exc_info=error)
-            response = json_response(500, {"error": "internal error; see the broker's log"})
-        if response is None:
-            response = json_response(503, {"error": f"the request timed out after {self.limits.answer_s:g} s"})
-        data = encode(
-            response, self._clock.wall_ms(), keep_alive=request.keep_alive, with_body=request.method != "HEAD"
+        limits = ListenerLimits(  # its connection limit is never reached, because `_serve` evicts first
+            frame_stall_s=REQUEST_STALL_S, send_stall_s=RESPONSE_S, input_bytes_max=INPUT_BYTES_MAX
         )
-        await self._send(stream, data)
+        super().__init__(env, host, port, limits)
+        self.clients: OrderedDict[int, _Client] = OrderedDict()
+        """By connection number, least recently used first."""
+        self._clients_max = connections_max
+        self._routes = routes
+        self._tasks = env.tasks
 
-    async def _send_error(self, stream: trio.abc.Stream, refusal: HttpError) -> None:
-        response = json_response(refusal.status, {"error": f"{refusal.reason}; closing the connection"})
-        await self._send(stream, encode(response, self._clock.wall_ms(), keep_alive=False))
-        await _linger(stream)
+    def new_session(self, connection: Connection) -> HttpSession:
+        client = self.clients.get(connection.number)
+        if client is None:
+            raise trio.ClosedResourceError("the connection was evicted")
+        return HttpSession(client, self.limits, connection)
 
-    async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
-        with trio.move_on_after(self.limits.answer_s) as limit:
-            await stream.send_all(data)
-        if limit.cancelled_caught:
-            raise trio.BrokenResourceError("the client is not reading the response")
+    def on_closed(self, connection: Connection) -> None:
+        super().on_closed(connection)
+        self.clients.pop(connection.number, None)
+
+    def handle(self, request: HttpRequest) -> None:
+        scope = trio.CancelScope()
+        if request.method in READ_METHODS:  # a change is completed even if its client leaves
+            request.cancel = scope.cancel
+        self._tasks.spawn("http request", self._respond, request, scope)
+
+    def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse:
+        return dated(json_response(status, {"error": f"{message}; closing the connection"}), self.clock.wall_ms())
+
+    def _serve(self, stream: Stream, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._serve_until_evicted, stream, name="http client")
+
+    async def _serve_until_evicted(self, stream: Stream) -> None:
+        async with trio.open_nursery() as nursery:
+            lenient = _LenientStream(stream)
+            super()._serve(cast(Stream, lenient), nursery)
+            self.clients[self._last_number] = _Client(self, self._last_number, lenient, nursery.cancel_scope)
+            if len(self.clients) > self._clients_max:
+                self.clients.popitem(last=False)[1].scope.cancel()
+
+    async def _respond(self, request: HttpRequest, scope: trio.CancelScope) -> None:
+        with scope:
+            request.respond(dated(await self._build_response(request), self.clock.wall_ms()))
+
+    async def _build_response(self, request: HttpRequest) -> HttpResponse:
+        try:
+            with trio.move_on_after(RESPONSE_S):
+                return await self._routes.respond(request)
+        except Refusal as refusal:
+            return refusal.response
+        except Exception as error:  # a bug in a handler fails only this request
+            self._log.error("page failed", path=split_target(request.target)[0], exc_info=error)
+            return Refusal(500, "internal_error", "internal error; see the broker's log").response
+        message = f"the request timed out after {RESPONSE_S:g} s"
+        if request.method in READ_METHODS:
+            return Refusal(503, "timed_out", message).response
+        return Refusal(503, "outcome_unknown", f"{message}, and may or may not have taken effect").response
 
 
-async def _linger(stream: trio.abc.Stream) -> None:
-    """Half-close the stream and discard input for up to LINGER_S."""
-    dropped = 0
-    with trio.move_on_after(LINGER_S):
-        if isinstance(stream, trio.abc.HalfCloseableStream):
-            await stream.send_eof()
-        while dropped < LINGER_BYTES_MAX and (data := await stream.receive_some(READ_BYTES)):
-            dropped += len(data)
+class _LenientStream:
+    """A stream that continues in plaintext where a TLS port would refuse the client."""
+
+    def __init__(self, stream: Stream) -> None:
+        self.plaintext: TlsRequired | None = None
+        self._stream = stream
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+        try:
+            return await self._stream.receive_some(max_bytes)
+        except TlsRequired as plaintext:
+            self.plaintext = plaintext
+            return await self._stream.receive_some(max_bytes)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+class _Client:
+    """One connection's `session.Application`. It applies the rules that close the connection."""
+
+    body_bytes_max = BODY_BYTES_MAX
+
+    def __init__(self, gateway: HttpGateway, number: int, stream: _LenientStream, scope: trio.CancelScope) -> None:
+        self.scope = scope
+        self._gateway = gateway
+        self._number = number
+        self._stream = stream
+
+    def handle(self, request: HttpRequest) -> None:
+        plaintext, host = self._stream.plaintext, request.headers.get(b"host")
+        if plaintext is not None and split_target(request.target)[0] not in PROBE_PATHS:
+            plaintext.report()
+            self._refuse(request, "this port requires TLS, so use https://")
+        elif not request.is_http_10 and (host is None or b"," in host):
+            self._refuse(request, "an HTTP/1.1 request must have exactly one Host header")
+        elif self._number in self._gateway.clients:
+            self._gateway.clients.move_to_end(self._number)
+            self._gateway.handle(request)
+
+    def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse:
+        return self._gateway.refusal(status, message, headers)
+
+    def _refuse(self, request: HttpRequest, message: str) -> None:
+        request.keep_alive = False
+        request.respond(self.refusal(400, message, request.headers))

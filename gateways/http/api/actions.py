@@ -1,0 +1,103 @@
+"""Requests that change something: publish, pause, purge and redrive."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Annotated
+
+from msgspec import Meta
+
+from gateways.http.api.call import INTEGER_MAX, Call, Json, Params, fields_of
+from node.broker import NO_LIMIT, RedriveProgress, RedriveSpec
+from plait.wire.batch import BatchBuilder
+from plait.wire.delivery import Delivery
+from plait.wire.errors import BadRequest
+from plait.wire.partitioning import partition_for_key
+
+
+class Content(Params, frozen=True):
+    value: str | None = None
+    value_base64: bytes | None = None
+    key: str | None = None
+    headers: dict[str, str] = {}  # noqa: RUF012 - msgspec copies it
+    delay_ms: int | None = None
+    ttl_ms: int | None = None
+    priority: int = 0
+    group: str = ""
+
+    def encode(self) -> tuple[bytes, bytes | None, list[tuple[str, bytes]]]:
+        """Return the value, key and headers. Raises BadRequest."""
+        if (self.value is None) == (self.value_base64 is None):
+            raise BadRequest("a message needs either value or value_base64; nothing was stored")
+        options = Delivery(delay_ms=self.delay_ms, ttl_ms=self.ttl_ms, priority=self.priority, group=self.group)
+        headers = options.headers() + [(name, text.encode()) for name, text in self.headers.items()]
+        value = self.value_base64 or (self.value or "").encode()
+        return value, None if self.key is None else self.key.encode(), headers
+
+
+class Publish(Content, frozen=True):
+    partition: Annotated[int, Meta(ge=0)] | None = None
+
+
+class PublishToExchange(Content, frozen=True):
+    routing_key: str = ""
+
+
+class Purge(Params, frozen=True):
+    leased: bool = False
+
+
+class Redrive(Params, frozen=True):
+    to: str = ""
+    limit: Annotated[int, Meta(ge=1, le=INTEGER_MAX)] | None = None
+
+
+async def publish(call: Call, name: str, *, kind: str) -> Json:
+    message = call.body(Publish)
+    value, key, headers = message.encode()
+    partitions = (await call.find(kind, name)).partitions
+    partition = message.partition
+    if partition is None:
+        placed_by = message.group.encode() or key
+        partition = -1 if placed_by is None else partition_for_key(placed_by, partitions)
+    builder = BatchBuilder(call.env.clock.wall_ms())
+    builder.append(value, key, headers)
+    stored = await call.broker.publisher.publish(name, partition, builder.build(), call.client).wait()
+    return {"partition": stored.partition, "offset": stored.base_offset}
+
+
+async def publish_to_exchange(call: Call, name: str) -> Json:
+    message = call.body(PublishToExchange)
+    value, key, headers = message.encode()
+    routed = call.broker.exchanges.publish(name, message.routing_key, value, headers, call.client, key=key)
+    return {"routed": await routed.wait()}
+
+
+async def set_paused(call: Call, name: str, *, paused: bool) -> Json:
+    call.body(Params)
+    await call.find("queue", name)
+    await call.broker.admin.change(name, {"paused": paused}).wait()
+    return {"paused": paused}
+
+
+async def purge(call: Call, name: str) -> Json:
+    leased = call.body(Purge).leased
+    queue = await call.find("queue", name)
+    return {"purged": await call.broker.queues.purge(name, leased, None, queue.topic_id).wait()}
+
+
+async def redrive(call: Call, name: str) -> Json:
+    request = call.body(Redrive)
+    await call.find("queue", name)
+    spec = RedriveSpec(secrets.token_hex(16), request.to, limit=request.limit or NO_LIMIT)
+    return _progress(await call.broker.queues.redrive(name, spec).wait())
+
+
+async def redrive_progress(call: Call, name: str, *, stop: bool) -> Json:
+    await call.find("queue", name)
+    return _progress(await call.broker.queues.redrives(name, stop).wait())
+
+
+def _progress(partitions: list[RedriveProgress]) -> Json:
+    rows = [{name.removesuffix("_"): value for name, value in fields_of(each).items()} for each in partitions]
+    return {"partitions": rows}

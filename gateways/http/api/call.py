@@ -1,0 +1,82 @@
+"""What a handler gets for one API request, and the JSON form of its result."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any, TypeVar
+
+import msgspec
+
+from gateways.common.http.messages import HttpRequest
+from node.broker import BrokerSession, TopicView
+from plait.wire.errors import BadRequest, NotFound
+from replication.runtime.environment import Environment
+
+T = TypeVar("T")
+Json = dict[str, Any]
+INTEGER_MAX = (1 << 53) - 1
+"""The largest integer that JavaScript reads exactly. Larger ones are sent as strings."""
+
+
+class Params(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """The base of query parameters and request bodies. A misspelled name is an error."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    env: Environment
+    broker: BrokerSession
+    http: HttpRequest
+    parameters: dict[str, str]
+    """The query parameters, without `namespace`."""
+
+    @property
+    def client(self) -> str:
+        """The publisher's name, by which the broker shares capacity under backpressure."""
+        return f"http/{self.http.peer_host}"
+
+    def query(self, shape: type[T]) -> T:
+        try:
+            return msgspec.convert(self.parameters, shape, strict=False)
+        except msgspec.ValidationError as error:
+            raise BadRequest(f"invalid query parameter: {error}") from None
+
+    def body(self, shape: type[T]) -> T:
+        return decode_body(self.http, shape)
+
+    async def find(self, kind: str, name: str) -> TopicView:
+        """Look up a queue or topic. Only a missing one needs a quorum. Raises NotFound or PermissionDenied."""
+        topology = self.broker.topology
+        if topology.topic(name) is None:
+            await topology.refresh().wait()
+        found = topology.topic(name)
+        if found is None or found.kind != kind:
+            raise NotFound(f"there is no {kind} {name!r:.300}")
+        return found
+
+
+def decode_body(request: HttpRequest, shape: type[T]) -> T:
+    try:
+        return msgspec.json.decode(request.body or b"{}", type=shape)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise BadRequest(f"invalid request body: {error}") from None
+
+
+def fields_of(result: Any) -> Json:
+    """Return the fields of a dataclass that are set, without copying their values."""
+    values = ((each.name, getattr(result, each.name)) for each in fields(result))
+    return {name: value for name, value in values if value is not msgspec.UNSET}
+
+
+def to_json(result: object) -> Any:
+    return _portable(msgspec.to_builtins(result))
+
+
+def _portable(value: Any) -> Any:
+    if isinstance(value, int):
+        return value if abs(value) <= INTEGER_MAX else str(value)
+    if isinstance(value, dict):
+        return {name: _portable(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_portable(each) for each in value]
+    return value

@@ -1,0 +1,44 @@
+"""Search, sorting and paging of lists."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Any
+
+from msgspec import Meta
+
+from gateways.http.api.call import Call, Json, Params
+from plait.wire.errors import BadRequest
+
+PAGE_ITEMS_MAX = 1_000
+
+
+class ListQuery(Params, frozen=True):
+    q: str = ""
+    sort: str = ""
+    offset: Annotated[int, Meta(ge=0)] = 0
+    limit: Annotated[int, Meta(ge=1, le=PAGE_ITEMS_MAX)] = 100
+    stuck: bool = False
+
+
+def page_of(call: Call, rows: Sequence[Any], time_ms: int, names: Sequence[str] = ("name",)) -> Json:
+    """Return the requested page of dicts or objects. `q` searches the fields `names`, which also break ties."""
+    query = call.query(ListQuery)
+    get: Any = dict.get if rows and isinstance(rows[0], dict) else getattr
+    field = query.sort.removeprefix("-")
+    if field and rows and not isinstance(get(rows[0], field, None), int | float | str):
+        raise BadRequest(f"cannot sort by {field!r:.100}; name a field of the items that is a number or a string")
+    if query.stuck:
+        rows = [row for row in rows if get(row, "stuck", None)]
+    if text := query.q.casefold():
+        rows = [row for row in rows if any(text in str(get(row, name)).casefold() for name in names)]
+    found = sorted(rows, key=lambda row: [get(row, name) for name in names])
+    if field:
+        found.sort(key=lambda row: get(row, field), reverse=query.sort.startswith("-"))
+    return {
+        "items": found[query.offset : query.offset + query.limit],
+        "total": len(found),
+        "offset": query.offset,
+        "limit": query.limit,
+        "time_ms": time_ms,
+    }

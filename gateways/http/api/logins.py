@@ -1,0 +1,88 @@
+"""Authentication of API requests, by Basic credentials or by a bearer token from POST /session.
+
+Tokens are not cookies: browsers send a cookie to every port of a host, and with requests that other pages cause.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import secrets
+from dataclasses import dataclass
+
+from cluster.auth.principal import Principal
+from gateways.common.http.messages import HttpRequest
+from node.broker import ANONYMOUS, Broker
+from node.broker.auth import Login
+from plait.wire.errors import AuthenticationFailed
+from replication.runtime.environment import Clock
+
+TOKEN_LIFETIME_S = 12 * 3_600
+TOKENS_PER_USER = 32
+"""A further login ends the user's oldest one."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Token:
+    login: Login
+    expires_ns: int
+
+
+class Logins:
+    """The tokens that this node has issued. One ends when its user is deleted or gets a new password."""
+
+    def __init__(self, broker: Broker, clock: Clock) -> None:
+        self._auth = broker.auth
+        self._clock = clock
+        self._tokens: dict[bytes, _Token] = {}  # by digest, so that lookup time reveals nothing; oldest first
+
+    async def authenticate(self, request: HttpRequest) -> Principal:
+        """Raises AuthenticationFailed, LimitReached or Unavailable."""
+        if not self._auth.required:
+            return ANONYMOUS
+        scheme, credentials = _authorization(request)
+        if scheme == b"bearer":
+            token = self._tokens.get(_digest(credentials))
+            if token is None or token.expires_ns <= self._clock.monotonic_ns():
+                raise AuthenticationFailed("the token has expired or is from another node; log in again")
+            return token.login.principal
+        if scheme != b"basic":
+            raise AuthenticationFailed("this cluster requires a login; send Basic credentials or a bearer token")
+        try:
+            user, password = base64.b64decode(credentials, validate=True).decode().split(":", 1)
+        except ValueError:
+            raise AuthenticationFailed("Basic credentials must be USER:PASSWORD in UTF-8 and base64") from None
+        login = self._auth.new_login(request.peer_host, lambda reason: None)
+        await login.check_password(user, password)
+        login.close()
+        return login.principal
+
+    async def log_in(self, request: HttpRequest, user: str, password: str) -> tuple[Principal, str]:
+        """Check a password and return a new token. Raises like `authenticate`."""
+        token = secrets.token_urlsafe(32)
+        digest = _digest(token.encode())
+        login = self._auth.new_login(request.peer_host, lambda reason: self._revoke(digest))
+        await login.check_password(user, password)
+        now_ns = self._clock.monotonic_ns()
+        own = [key for key, each in self._tokens.items() if each.login.principal == login.principal]
+        expired = [key for key, each in self._tokens.items() if each.expires_ns <= now_ns]
+        for key in (*expired, *own[: 1 - TOKENS_PER_USER]):
+            self._revoke(key)
+        self._tokens[digest] = _Token(login, now_ns + TOKEN_LIFETIME_S * 1_000_000_000)
+        return login.principal, token
+
+    def log_out(self, request: HttpRequest) -> None:
+        self._revoke(_digest(_authorization(request)[1]))
+
+    def _revoke(self, digest: bytes) -> None:
+        if token := self._tokens.pop(digest, None):
+            token.login.close()
+
+
+def _authorization(request: HttpRequest) -> tuple[bytes, bytes]:
+    scheme, _, credentials = request.headers.get(b"authorization", b"").partition(b" ")
+    return scheme.lower(), credentials.strip()
+
+
+def _digest(token: bytes) -> bytes:
+    return hashlib.sha256(token).digest()

@@ -1,0 +1,57 @@
+"""Decides whether the console is served, and refuses requests made by other web pages. Does no I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from gateways.common.http.hosts import host_name, is_trusted_host
+from gateways.common.http.messages import Headers
+from gateways.http.responses import Refusal
+
+
+@dataclass(frozen=True, slots=True)
+class ConsolePolicy:
+    mode: str = "auto"
+    """The `console` setting: "auto", "on" or "off"."""
+    loopback: bool = False
+    """Whether only this machine can reach the listener."""
+    passwords_allowed: bool = False
+    """Whether the listener has TLS, or the operator accepted plaintext with --insecure."""
+    hosts: frozenset[str] = frozenset()
+    """Host names to accept besides localhost and IP addresses."""
+
+    def why_disabled(self, login_required: bool) -> str:
+        """Return why the console and the API are not served, or "" if they are."""
+        if self.mode == "off":
+            return "the console is turned off by --console off"
+        if self.loopback or (self.mode == "on" and not login_required):
+            return ""
+        if not login_required:
+            return (
+                "the console is off because other machines can reach this address and authentication is off; "
+                "give --admin-password-file, or --console on to let anyone who can connect use it"
+            )
+        if not self.passwords_allowed:
+            return "the console is off because passwords would be sent in clear text; give --tls-cert, --tls-key"
+        return ""
+
+    def check(self, headers: Headers, login_required: bool) -> None:
+        """Raise Refusal if the console is disabled, or the Host header may come from DNS rebinding."""
+        if reason := self.why_disabled(login_required):
+            raise Refusal(403, "console_disabled", reason)
+        # A page gains nothing by rebinding to a listener that needs a login and is on the network anyway.
+        if (self.loopback or not login_required) and not is_trusted_host(name := host_name(headers), self.hosts):
+            message = f"the host name {name!r:.300} is not allowed; use an IP address, or add it to --http-hosts"
+            raise Refusal(403, "forbidden_host", message)
+
+
+def check_origin(headers: Headers) -> None:
+    """Raise Refusal if a browser sent the request for a page of another origin.
+
+    The scheme is not compared, because a proxy may terminate TLS.
+    """
+    origin = headers.get(b"origin")
+    is_foreign = origin is not None and origin.lower().partition(b"://")[2] != headers.get(b"host", b"?").lower()
+    if is_foreign or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
+        message = "requests from other web pages are not allowed; a proxy must pass the Host header unchanged"
+        raise Refusal(403, "forbidden_origin", message)
