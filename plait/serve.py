@@ -29,7 +29,14 @@ from plait.config.descriptors import (
     descriptors_needed,
     raise_descriptor_limit,
 )
-from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
+from plait.config.listeners import (
+    check_exposure,
+    http_listener,
+    is_loopback,
+    native_listener,
+    peer_listener,
+    resolve_host,
+)
 from plait.config.secret import cluster_secret
 from plait.config.settings import (
     Settings,
@@ -43,6 +50,7 @@ from plait.wire.addresses import PORT_MAX, join_address
 
 if TYPE_CHECKING:
     from gateways.common.listener import Listener
+    from gateways.http.routes import HttpRoutes
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import Health
     from node.node import Node, NodeSettings
@@ -152,7 +160,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
     listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.clients.items()]
     listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
     if addresses.http is not None:
-        listeners.append(http_listener(addresses.http, tls))
+        listeners.append(http_listener(addresses.http, tls, settings.console))
     warnings = check_exposure(listeners, settings.insecure, resolve_host)
     return StartupPlan(
         addresses, secret, warnings, descriptor_budget(), client, peer, admin_password_hash(settings)
@@ -332,7 +340,8 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
             await nursery.start(tls.reload_forever)
             metrics.sources.append(tls.put_metrics)
-            http = await _open_http(tls.for_clients("http"), settings, plan, metrics)
+            routes = _http_routes(environment, settings, plan, metrics)
+            http = await _open_http(tls.for_clients("http"), settings, plan, routes)
             peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
             node = await _open_node(peer_environment, node_settings(settings, plan), health, signals)
             if node is None:
@@ -371,6 +380,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
 
                 has_tls = plan.client_certificate is not None
                 sqs = SqsGateway(tls.for_clients("sqs"), node.broker, *plan.addresses.sqs, limits, tls=has_tls)
+                sqs.allow_hosts(_http_hosts(settings, plan.addresses.sqs))
                 gateways.append(sqs)
                 metrics.sources.append(sqs.put_metrics)
             if plan.addresses.redis is not None:
@@ -389,12 +399,15 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
             _enable_gc()
-            _announce(settings, node, listening | {"http": http})
+            routes.broker = node.broker
+            scheme = "http" if plan.client_certificate is None else "https"
+            _announce(settings, node, listening | {"http": http}, http and routes.console_url(scheme, http))
             await _run_until_signal(signals, node.removed.wait)
             health.stage = STOPPING
             nursery.start_soon(_force_exit_on_sigint, signals)
             _remove_ready_file(settings)
             await node.hand_over()
+            routes.broker = None
             async with trio.open_nursery() as stopping:
                 for each in gateways:
                     stopping.start_soon(each.stop)
@@ -411,9 +424,27 @@ async def _listen(gateway: Listener, plan: StartupPlan) -> str:
         raise OSError(error.errno, error.strerror, gateway.protocol, None, endpoint) from error
 
 
-async def _open_http(
+def _http_routes(
     environment: Environment, settings: Settings, plan: StartupPlan, metrics: MetricsCollector
-) -> str:
+) -> HttpRoutes:
+    from gateways.http.policy import ConsolePolicy
+    from gateways.http.routes import HttpRoutes
+
+    address = plan.addresses.http or plan.addresses.native
+    policy = ConsolePolicy(
+        settings.console,
+        loopback=is_loopback(address[0], resolve_host),
+        passwords_allowed=plan.client_certificate is not None or settings.insecure,
+        hosts=_http_hosts(settings, address),
+    )
+    return HttpRoutes(environment, metrics.health, metrics.scrape, policy)
+
+
+def _http_hosts(settings: Settings, listen: Address) -> frozenset[str]:
+    return frozenset(name.strip().lower() for name in (listen[0], *settings.http_hosts.split(",")) if name)
+
+
+async def _open_http(environment: Environment, settings: Settings, plan: StartupPlan, routes: HttpRoutes) -> str:
     """Start the HTTP gateway and return its address, or "" if it does not run. Raises OSError.
 
     A standalone broker that cannot bind the default address only logs a warning.
@@ -423,12 +454,9 @@ async def _open_http(
     address = plan.addresses.http
     if address is None:
         return ""
-    from gateways.http.limits import HttpLimits
-    from gateways.http.routes import HttpRoutes
     from gateways.http.server import HttpGateway
 
-    limits = HttpLimits(connections_max=plan.descriptors.transient)
-    gateway = HttpGateway(environment, HttpRoutes(metrics.health, metrics.scrape), *address, limits)
+    gateway = HttpGateway(environment, routes, *address, plan.descriptors.transient)
     try:
         listening = await gateway.start()
     except OSError as error:
@@ -523,7 +551,7 @@ def _with_fixed_port(address: Address | None) -> Address | None:
     return address if address is not None and address[1] else None
 
 
-def _announce(settings: Settings, node: Node, addresses: Mapping[str, str]) -> None:
+def _announce(settings: Settings, node: Node, addresses: Mapping[str, str], console: str) -> None:
     """Write the bound addresses to --ready-file, if set, and print the startup banner."""
     import msgspec
     import structlog
@@ -549,6 +577,7 @@ def _announce(settings: Settings, node: Node, addresses: Mapping[str, str]) -> N
         os.replace(temp_path, settings.ready_file)  # atomic, so readers never see a partial file
     if settings.log.format == "console":
         lines = "".join(f"  {name:7} {address or 'none'}\n" for name, address in addresses.items())
+        lines += f"  console {console}\n" if console else ""
         print(
             f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
             f"{lines}  data    {data}\n  build   {build}\n"
@@ -557,7 +586,7 @@ def _announce(settings: Settings, node: Node, addresses: Mapping[str, str]) -> N
             flush=True,
         )
     else:
-        structlog.get_logger("plait.serve").info("started", version=__version__, build=build)
+        structlog.get_logger("plait.serve").info("started", version=__version__, build=build, console=console)
 
 
 def _remove_ready_file(settings: Settings) -> None:

@@ -46,9 +46,12 @@ class HttpRoutes:
             "/metrics": self._metrics,
         }
 
-    @property
-    def serves_console(self) -> bool:
-        return not self._policy.why_disabled(self._login_required)
+    def console_url(self, scheme: str, address: str) -> str:
+        """Return the console's URL for a listener bound to HOST:PORT, or "" if it is disabled."""
+        if self._policy.why_disabled(self._login_required):
+            return ""
+        host, _, port = address.rpartition(":")
+        return f"{scheme}://{'localhost' if host in ('0.0.0.0', '[::]') else host}:{port}/"
 
     @property
     def _login_required(self) -> bool:
@@ -70,9 +73,9 @@ class HttpRoutes:
         if path.startswith(STATIC_PREFIX):
             return await self._asset(request, path.removeprefix(STATIC_PREFIX))
         if path == "/" and b"text/html" in request.headers.get(b"accept", b""):
-            if self.serves_console:
-                return await self._asset(request, "index.html")
-            return await self._index(console=self._policy.why_disabled(self._login_required))
+            if reason := self._policy.why_disabled(self._login_required):
+                return await self._index(console=reason)
+            return await self._asset(request, "index.html")
         return await self._handlers[path]()
 
     def _check_console(self, request: HttpRequest) -> None:

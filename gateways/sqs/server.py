@@ -31,6 +31,9 @@ class SqsGateway(HttpListener):
         self._context = Context(env, broker, self.counters, "https" if tls else "http")
         self._dispatcher = Dispatcher(self._context, HANDLERS)
 
+    def allow_hosts(self, names: frozenset[str]) -> None:
+        self._context.hosts = names
+
     async def start(self) -> tuple[str, int]:
         address = await super().start()
         self._context.address = join_address(*address)

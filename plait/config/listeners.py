@@ -45,9 +45,14 @@ def native_listener(
     return Listener(setting, address, tls and authenticated, "unauthenticated clients", hint)
 
 
-def http_listener(address: Address, tls: bool = False) -> Listener:
-    """Describe the read-only health and metrics listener, which needs only TLS."""
-    return Listener("http", address, tls, "unauthenticated HTTP clients", _TLS_HINT, "read health and metrics")
+def http_listener(address: Address, tls: bool = False, console: str = "off") -> Listener:
+    """Describe the HTTP listener. It needs only TLS, because the console has its own rule (`console`)."""
+    actions = {
+        "off": "read health and metrics",
+        "auto": "read health and metrics, and eavesdrop on console logins",
+        "on": "use the console or eavesdrop on its logins",
+    }
+    return Listener("http", address, tls, "unauthenticated HTTP clients", _TLS_HINT, actions[console])
 
 
 def peer_listener(address: Address, authenticated: bool) -> Listener:

@@ -214,8 +214,19 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     http: Annotated[
         str,
         Meta(
-            description='Listen address for /healthz, /readyz and /metrics, or "off"',
+            description='Listen address for the web console, health checks and metrics, or "off"',
             extra={"shape": "HOST:PORT", "default": "the --native port + 2"},
+        ),
+    ] = ""
+    console: Annotated[
+        Literal["auto", "on", "off"],
+        Meta(description="Serve the web console and HTTP API; auto means on loopback or with authentication"),
+    ] = "auto"
+    http_hosts: Annotated[
+        str,
+        Meta(
+            description="Host names by which browsers may reach this node, besides localhost and IP addresses",
+            extra={"shape": "NAME,..."},
         ),
     ] = ""
     cluster_secret: Annotated[

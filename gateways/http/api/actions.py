@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from typing import Annotated
 
 from msgspec import Meta
@@ -13,6 +12,7 @@ from plait.wire.batch import BatchBuilder
 from plait.wire.delivery import Delivery
 from plait.wire.errors import BadRequest
 from plait.wire.partitioning import partition_for_key
+from plait.wire.priority_batch import partitioning_key
 
 
 class Content(Params, frozen=True):
@@ -58,7 +58,7 @@ async def publish(call: Call, name: str, *, kind: str) -> Json:
     partitions = (await call.find(kind, name)).partitions
     partition = message.partition
     if partition is None:
-        placed_by = message.group.encode() or key
+        placed_by = partitioning_key(headers) if key is None and kind == "queue" else key
         partition = -1 if placed_by is None else partition_for_key(placed_by, partitions)
     builder = BatchBuilder(call.env.clock.wall_ms())
     builder.append(value, key, headers)
@@ -89,7 +89,7 @@ async def purge(call: Call, name: str) -> Json:
 async def redrive(call: Call, name: str) -> Json:
     request = call.body(Redrive)
     await call.find("queue", name)
-    spec = RedriveSpec(secrets.token_hex(16), request.to, limit=request.limit or NO_LIMIT)
+    spec = RedriveSpec(f"{call.env.random.getrandbits(128):032x}", request.to, limit=request.limit or NO_LIMIT)
     return _progress(await call.broker.queues.redrive(name, spec).wait())
 
 

@@ -98,7 +98,7 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
     row = await _row(call, "subscription", name, select)
     infos, error = await _detail(call, call.broker.admin.subscriptions(topic).wait())
     described_as = "stream" if row["kind"] == "group" else row["kind"]
-    same = (each for each in infos or () if each.subscription == name and each.kind.startswith(described_as))
+    same = (each for each in infos or () if (each.subscription, each.kind) == (name, described_as))
     rights = call.broker.topology.rights(topic)
     return row | {"topic": topic, "rights": rights, "detail": next(same, None), "detail_error": error}
 
@@ -125,11 +125,13 @@ async def exchange(call: Call, name: str) -> Json:
 
 
 async def _group_offsets(call: Call, name: str, topics: list[str]) -> list[Json]:
+    fetched = await call.broker.kafka_groups.fetch(name, None).wait()  # native groups share this store
+    committed = {(each.topic_id, each.partition): each.offset for each in fetched.offsets}
     rows = []
     for topic in topics:
-        committed = dict(await call.broker.offsets.committed(name, topic).wait())
-        for each in (await call.broker.admin.describe(topic).wait()).partitions_detail:
-            offset = committed.get(each.partition)
+        info = await call.broker.admin.describe(topic).wait()
+        for each in info.partitions_detail:
+            offset = committed.get((info.id, each.partition))
             lag = None if offset is None else max(0, each.end - max(offset, each.start))
             rows.append(
                 {"topic": topic, "partition": each.partition, "committed": offset, "end": each.end, "lag": lag}

@@ -47,6 +47,15 @@ class SessionTopology:
     def is_administrator(self) -> bool:
         return self._guard.unrestricted
 
+    def namespaces(self) -> list[str]:
+        """List the default namespace, and the registered ones in which the user has any right."""
+        guard = self._guard
+        guard.require_login()
+        found = {host.namespace for host in guard.catalogue.definitions.hosts.all()}
+        if not guard.unrestricted:
+            found &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
+        return sorted(found | {""})
+
     def refresh(self) -> Promise[None]:
         self._guard.require_login()
         return self._broker.topology.refresh()

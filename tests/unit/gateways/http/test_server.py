@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from gateways.http.limits import HttpLimits
+from gateways.http.policy import ConsolePolicy
 from gateways.http.routes import HttpRoutes
 from gateways.http.server import HttpGateway
 from node.monitoring.health import SERVING, Health
@@ -71,7 +71,8 @@ async def served(scrape: Any = metrics, **limits: Any) -> AsyncIterator[Served]:
     async with trio.open_nursery() as nursery:
         world = sim_environment(nursery, 1, SimDisk(Random(1)), network=internet.network("broker"))
         health = Health()
-        gateway = HttpGateway(world.environment, HttpRoutes(health, scrape), "127.0.0.1", 0, HttpLimits(**limits))
+        routes = HttpRoutes(world.environment, health, scrape, ConsolePolicy(loopback=True))
+        gateway = HttpGateway(world.environment, routes, "127.0.0.1", 0, **limits)
         _, port = await gateway.start()
         nursery.start_soon(gateway.run)
         yield Served(gateway, health, internet, port)
@@ -88,7 +89,7 @@ async def test_routes_are_served_on_one_keep_alive_connection(autojump_clock: Mo
         assert (await client.ask("/nothing"))[0] == 404
         assert (await client.ask("/healthz", "DELETE"))[0] == 405
         assert await client.ask("/healthz", "HEAD") == (200, b"")
-        assert server.gateway.connections == 1
+        assert len(server.gateway.clients) == 1
 
 
 async def test_starting_node_is_healthy_but_not_ready(autojump_clock: MockClock) -> None:
@@ -120,7 +121,7 @@ async def test_non_http_client_gets_400_without_affecting_others(autojump_clock:
 
 
 async def test_slow_request_times_out(autojump_clock: MockClock) -> None:
-    async with served(request_s=5) as server:
+    async with served() as server:
         client = await server.connect()
         begun = trio.current_time()
         for byte in b"GET":
@@ -128,19 +129,19 @@ async def test_slow_request_times_out(autojump_clock: MockClock) -> None:
             await client.stream.send_all(bytes([byte]))
         assert (await client.hear())[0] == 408
         assert await client.hear() == (0, b"")
-        assert 5 <= trio.current_time() - begun <= 10
+        assert 5 <= trio.current_time() - begun <= 11
 
 
 async def test_idle_connection_is_closed_after_the_timeout(autojump_clock: MockClock) -> None:
-    async with served(idle_s=60) as server:
+    async with served() as server:
         client = await server.connect()
-        await trio.sleep(59)
+        await trio.sleep(299)
         assert (await client.ask("/healthz"))[0] == 200
-        await trio.sleep(59)
+        await trio.sleep(299)
         assert (await client.ask("/healthz"))[0] == 200
-        await trio.sleep(61)
+        await trio.sleep(400)
         assert await client.hear() == (0, b"")
-        assert server.gateway.connections == 0
+        assert len(server.gateway.clients) == 0
 
 
 async def test_health_check_succeeds_at_the_connection_limit(autojump_clock: MockClock) -> None:
@@ -148,12 +149,39 @@ async def test_health_check_succeeds_at_the_connection_limit(autojump_clock: Moc
         crowd = [await server.connect() for _ in range(10)]
         check = await server.connect()
         assert (await check.ask("/healthz"))[0] == 200
-        assert server.gateway.connections == 4
+        assert len(server.gateway.clients) == 4
         assert (await crowd[-1].ask("/healthz"))[0] == 200
 
 
+async def test_connection_limit_evicts_the_least_recently_used(autojump_clock: MockClock) -> None:
+    async with served(connections_max=2) as server:
+        busy, idle = await server.connect(), await server.connect()
+        for client in (idle, busy, await server.connect(), busy):
+            assert (await client.ask("/healthz"))[0] == 200
+        assert await idle.hear() == (0, b"")
+
+
+@pytest.mark.parametrize(
+    ("head", "status"),
+    [
+        (b"GET /healthz HTTP/1.0\r\n\r\n", 200),
+        (b"GET http://broker/healthz?x=1 HTTP/1.1\r\nHost: x\r\n\r\n", 200),
+        (b"GET /healthz HTTP/1.1\r\n\r\n", 400),
+        (b"GET /healthz HTTP/1.1\r\nHost: x\r\nHost: y\r\n\r\n", 400),
+        (b"GET /healthz HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na", 413),
+        (b"POST /api/v1/session HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n", 413),
+        (b"GET /api/v1/queues HTTP/1.1\r\nHost: localhost\r\n\r\n", 503),  # the node is not open yet
+    ],
+)
+async def test_status_of_unusual_requests(autojump_clock: MockClock, head: bytes, status: int) -> None:
+    async with served() as server:
+        client = await server.connect()
+        await client.stream.send_all(head)
+        assert (await client.hear())[0] == status
+
+
 async def test_slow_handler_returns_503(autojump_clock: MockClock) -> None:
-    async with served(scrape=trio.sleep_forever, answer_s=10) as server:
+    async with served(scrape=trio.sleep_forever) as server:
         client = await server.connect()
         assert (await client.ask("/metrics"))[0] == 503
         assert (await client.ask("/healthz"))[0] == 200
@@ -175,8 +203,8 @@ async def test_client_that_does_not_read_is_disconnected(autojump_clock: MockClo
     async def large() -> bytes:
         return b"#" * 10_000_000
 
-    async with served(scrape=large, answer_s=10) as server:
+    async with served(scrape=large) as server:
         client = await server.connect()
         await client.stream.send_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
         await trio.sleep(15)
-        assert server.gateway.connections == 0
+        assert len(server.gateway.clients) == 0
