@@ -109,6 +109,9 @@ def test_shutdown_ends_long_polls_with_a_retriable_error(tmp_path, name):
         ({"Sec-Fetch-Site": "same-site"}, 403),
         ({"Sec-Fetch-Site": "none"}, 200),
         ({"Origin": "https://example.com", "Authorization": "any"}, 200),
+        ({"Origin": "http://example.com", "Host": "example.com", "Authorization": "any"}, 403),  # DNS rebinding
+        ({"Origin": "http://plait:9324", "Host": "plait:9324", "Authorization": "any"}, 200),
+        ({"Host": "plait.default.svc.cluster.local:9324"}, 200),
     ],
 )
 def test_unsigned_requests_from_web_pages_are_refused(connection, sqs, name, headers, status):
@@ -116,3 +119,9 @@ def test_unsigned_requests_from_web_pages_are_refused(connection, sqs, name, hea
     connection.request("POST", "/", f"Action=CreateQueue&QueueName={name}", form | headers)
     assert connection.getresponse().status == status
     assert ("QueueUrls" in sqs.list_queues(QueueNamePrefix=name)) == (status == 200)
+
+
+@pytest.mark.parametrize(("host", "status"), [("example.com:9324", 403), ("localhost:9324", 200), ("plait", 200)])
+def test_get_needs_a_host_that_cannot_be_rebound(connection, host, status):
+    connection.request("GET", "/?Action=ListQueues", headers={"Host": host})
+    assert connection.getresponse().status == status

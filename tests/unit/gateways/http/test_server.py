@@ -135,7 +135,6 @@ async def test_slow_request_times_out(autojump_clock: MockClock) -> None:
 async def test_idle_connection_is_closed_after_the_timeout(autojump_clock: MockClock) -> None:
     async with served() as server:
         client = await server.connect()
-        await trio.sleep(299)
         assert (await client.ask("/healthz"))[0] == 200
         await trio.sleep(299)
         assert (await client.ask("/healthz"))[0] == 200
@@ -156,7 +155,9 @@ async def test_health_check_succeeds_at_the_connection_limit(autojump_clock: Moc
 async def test_connection_limit_evicts_the_least_recently_used(autojump_clock: MockClock) -> None:
     async with served(connections_max=2) as server:
         busy, idle = await server.connect(), await server.connect()
-        for client in (idle, busy, await server.connect(), busy):
+        for client in (idle, busy):
+            assert (await client.ask("/healthz"))[0] == 200
+        for client in (await server.connect(), busy):
             assert (await client.ask("/healthz"))[0] == 200
         assert await idle.hear() == (0, b"")
 
