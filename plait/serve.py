@@ -29,14 +29,7 @@ from plait.config.descriptors import (
     descriptors_needed,
     raise_descriptor_limit,
 )
-from plait.config.listeners import (
-    check_exposure,
-    http_listener,
-    is_loopback,
-    native_listener,
-    peer_listener,
-    resolve_host,
-)
+from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
 from plait.config.secret import cluster_secret
 from plait.config.settings import (
     Settings,
@@ -51,7 +44,6 @@ from plait.wire.addresses import PORT_MAX, join_address
 if TYPE_CHECKING:
     from gateways.common.listener import Listener
     from gateways.http.routes import HttpRoutes
-    from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import Health
     from node.node import Node, NodeSettings
     from replication.runtime.environment import Environment
@@ -328,6 +320,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from node.monitoring.health import STOPPING, Health
     from node.monitoring.metrics import put_login_failures
     from plait.config import logging
+    from plait.serve_console import http_hosts, http_routes
     from plait.serve_tls import BrokerTls
     from replication.runtime.real import real_environment
 
@@ -340,7 +333,9 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
             await nursery.start(tls.reload_forever)
             metrics.sources.append(tls.put_metrics)
-            routes = _http_routes(environment, settings, plan, metrics)
+            has_tls = plan.client_certificate is not None
+            http_host = (plan.addresses.http or plan.addresses.native)[0]
+            routes = http_routes(environment, settings, http_host, has_tls, metrics)
             http = await _open_http(tls.for_clients("http"), settings, plan, routes)
             peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
             node = await _open_node(peer_environment, node_settings(settings, plan), health, signals)
@@ -378,9 +373,8 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             if plan.addresses.sqs is not None:
                 from gateways.sqs.server import SqsGateway
 
-                has_tls = plan.client_certificate is not None
                 sqs = SqsGateway(tls.for_clients("sqs"), node.broker, *plan.addresses.sqs, limits, tls=has_tls)
-                sqs.allow_hosts(_http_hosts(settings, plan.addresses.sqs))
+                sqs.hosts = http_hosts(settings, plan.addresses.sqs[0])
                 gateways.append(sqs)
                 metrics.sources.append(sqs.put_metrics)
             if plan.addresses.redis is not None:
@@ -400,8 +394,8 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
             _enable_gc()
             routes.broker = node.broker
-            scheme = "http" if plan.client_certificate is None else "https"
-            _announce(settings, node, listening | {"http": http}, http and routes.console_url(scheme, http))
+            console = http and routes.console_url("https" if has_tls else "http", http)
+            _announce(settings, node, listening | {"http": http}, console)
             await _run_until_signal(signals, node.removed.wait)
             health.stage = STOPPING
             nursery.start_soon(_force_exit_on_sigint, signals)
@@ -422,26 +416,6 @@ async def _listen(gateway: Listener, plan: StartupPlan) -> str:
     except OSError as error:
         endpoint = join_address(*plan.addresses.clients[gateway.protocol])
         raise OSError(error.errno, error.strerror, gateway.protocol, None, endpoint) from error
-
-
-def _http_routes(
-    environment: Environment, settings: Settings, plan: StartupPlan, metrics: MetricsCollector
-) -> HttpRoutes:
-    from gateways.http.policy import ConsolePolicy
-    from gateways.http.routes import HttpRoutes
-
-    address = plan.addresses.http or plan.addresses.native
-    policy = ConsolePolicy(
-        settings.console,
-        loopback=is_loopback(address[0], resolve_host),
-        passwords_allowed=plan.client_certificate is not None or settings.insecure,
-        hosts=_http_hosts(settings, address),
-    )
-    return HttpRoutes(environment, metrics.health, metrics.scrape, policy)
-
-
-def _http_hosts(settings: Settings, listen: Address) -> frozenset[str]:
-    return frozenset(name.strip().lower() for name in (listen[0], *settings.http_hosts.split(",")) if name)
 
 
 async def _open_http(environment: Environment, settings: Settings, plan: StartupPlan, routes: HttpRoutes) -> str:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
+from collections.abc import Callable
 
 from gateways.common.http.messages import HttpResponse
 from gateways.http.responses import Refusal, response
 from replication.runtime.environment import Tasks
 
-ROOT = Path(__file__).with_name("static")
 CONTENT_TYPES = {
     "html": "text/html; charset=utf-8",
     "js": "text/javascript; charset=utf-8",
@@ -22,21 +21,14 @@ CONTENT_TYPES = {
     "txt": "text/plain; charset=utf-8",
 }
 _NAME = re.compile(r"(?:[\w-]+/)*[\w-][\w.-]*\.(\w+)", re.ASCII)
-"""Folder names have no dots, so a name cannot leave ROOT."""
+"""Folder names have no dots, so a name cannot leave static/."""
 
 
-async def read_asset(tasks: Tasks, name: str) -> HttpResponse:
+async def read_asset(tasks: Tasks, read_file: Callable[[str], bytes | None], name: str) -> HttpResponse:
     """Raises Refusal if there is no such file."""
     match = _NAME.fullmatch(name)
     if match and match[1] in CONTENT_TYPES:
-        body = await tasks.offload("http", lambda: _read(name))
+        body = await tasks.offload("http", lambda: read_file(name))
         if body is not None:
             return response(200, CONTENT_TYPES[match[1]], body)
     raise Refusal(404, "not_found", f"the console has no file {name!r:.300}")
-
-
-def _read(name: str) -> bytes | None:
-    try:
-        return (ROOT / name).read_bytes()
-    except OSError:
-        return None

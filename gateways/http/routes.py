@@ -31,13 +31,24 @@ Scrape = Callable[[], Awaitable[bytes]]
 class HttpRoutes:
     """Dispatches requests by path. Also works while the node is starting or stopping."""
 
-    def __init__(self, env: Environment, health: Health, scrape: Scrape, policy: ConsolePolicy) -> None:
+    def __init__(
+        self,
+        env: Environment,
+        health: Health,
+        scrape: Scrape,
+        policy: ConsolePolicy,
+        read_static: Callable[[str], bytes | None],
+        new_secret: Callable[[], bytes],
+    ) -> None:
+        """`read_static` returns a file of the console, or None. `new_secret` returns unpredictable bytes."""
         self.broker: Broker | None = None
         """Set while the node serves clients."""
         self._env = env
         self._health = health
         self._scrape = scrape
         self._policy = policy
+        self._read_static = read_static
+        self._new_secret = new_secret
         self._api: Api | None = None
         self._handlers: dict[str, Callable[[], Awaitable[HttpResponse]]] = {
             "/": self._index,
@@ -89,7 +100,7 @@ class HttpRoutes:
         if self._api is None:
             from gateways.http.api.router import Api
 
-            self._api = Api(self._env, self.broker)
+            self._api = Api(self._env, self.broker, self._new_secret)
         return self._api
 
     def _not_serving(self) -> Refusal:
@@ -100,7 +111,7 @@ class HttpRoutes:
         from gateways.http.assets import read_asset
 
         self._check_console(request)
-        return await read_asset(self._env.tasks, name)
+        return await read_asset(self._env.tasks, self._read_static, name)
 
     async def _index(self, **more: str) -> HttpResponse:
         pages = [path for path in self._handlers if path != "/"]

@@ -6,7 +6,6 @@ from collections.abc import Awaitable
 
 from cluster.auth.access_keys import AccessKey
 from cluster.auth.principal import ANONYMOUS, Principal
-from gateways.common.http.hosts import host_name, is_trusted_host
 from gateways.sqs.errors import AwsError
 from gateways.sqs.request import Context, Request
 from gateways.sqs.sigv4 import Signature, parse_signature
@@ -15,7 +14,6 @@ from node.broker import BrokerSession
 
 class Authenticator:
     def __init__(self, context: Context) -> None:
-        self._context = context
         self._node = context.node
         self._auth = context.node.auth
         self._clock = context.env.clock
@@ -26,7 +24,6 @@ class Authenticator:
         """Set the request's `principal` and `broker`, or return a coroutine that does. Raises AwsError."""
         if not self._auth.required:
             _refuse_web_pages(request)
-            _refuse_rebinding(request, self._context.hosts)
             request.principal, request.broker = ANONYMOUS, self._anonymous
             return None
         http = request.http
@@ -81,16 +78,3 @@ def _refuse_web_pages(request: Request) -> None:
             "MissingAuthenticationToken",
             "The request comes from a web page and has no Authorization header. Send it with an AWS SDK.",
         )
-
-
-def _refuse_rebinding(request: Request, hosts: frozenset[str]) -> None:
-    """Check Host if a browser may have sent the request. A browser adds Origin to every POST, and no SDK does."""
-    http = request.http
-    if http.method == b"GET" or b"origin" in http.headers:
-        name = host_name(http.headers)
-        if "." in name and not is_trusted_host(name, hosts):  # a public domain has a dot, a Docker service none
-            raise AwsError(
-                "AccessDenied",
-                f"The host name {name!r:.300} is not allowed for GET or from a browser. Add it to --http-hosts.",
-                403,
-            )

@@ -52,8 +52,6 @@ class Context:
     scheme: str
     address: str = ""
     """The listener's HOST:PORT, for requests without a Host header."""
-    hosts: frozenset[str] = frozenset()
-    """The host names by which browsers may reach the listener."""
     metrics: Counters = field(default_factory=Counters)
     _states: dict[object, Any] = field(default_factory=dict)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
+from gateways.common.http.hosts import host_name, is_trusted_host
 from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
 from gateways.common.http.server import HttpListener
 from gateways.common.limits import ListenerLimits
@@ -30,9 +31,8 @@ class SqsGateway(HttpListener):
         super().__init__(env, host, port, limits)
         self._context = Context(env, broker, self.counters, "https" if tls else "http")
         self._dispatcher = Dispatcher(self._context, HANDLERS)
-
-    def allow_hosts(self, names: frozenset[str]) -> None:
-        self._context.hosts = names
+        self.hosts: frozenset[str] = frozenset()
+        """The domain names by which browsers may reach the listener while authentication is off."""
 
     async def start(self) -> tuple[str, int]:
         address = await super().start()
@@ -40,6 +40,13 @@ class SqsGateway(HttpListener):
         return address
 
     def handle(self, request: HttpRequest) -> None:
+        # A browser adds Origin to every POST, and no SDK does. A public domain has a dot, a Docker service none.
+        if (request.method == b"GET" or b"origin" in request.headers) and not self._context.node.auth.required:
+            name = host_name(request.headers)
+            if "." in name and not is_trusted_host(name, self.hosts):
+                message = f"The host {name!r:.300} is not allowed for GET or a browser. Add it to --http-hosts."
+                request.respond(self.refusal(403, message, request.headers))
+                return
         self._dispatcher.handle(request)
 
     def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import secrets
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from cluster.auth.principal import Principal
@@ -31,7 +31,8 @@ class _Token:
 class Logins:
     """The tokens that this node has issued. One ends when its user is deleted or gets a new password."""
 
-    def __init__(self, broker: Broker, clock: Clock) -> None:
+    def __init__(self, broker: Broker, clock: Clock, new_secret: Callable[[], bytes]) -> None:
+        self._new_secret = new_secret
         self._auth = broker.auth
         self._clock = clock
         self._tokens: dict[bytes, _Token] = {}  # by digest, so that lookup time reveals nothing; oldest first
@@ -59,7 +60,7 @@ class Logins:
 
     async def log_in(self, request: HttpRequest, user: str, password: str) -> tuple[Principal, str]:
         """Check a password and return a new token. Raises like `authenticate`."""
-        token = secrets.token_urlsafe(32)
+        token = self._new_secret().hex()
         digest = _digest(token.encode())
         login = self._auth.new_login(request.peer_host, lambda reason: self._revoke(digest))
         await login.check_password(user, password)

@@ -19,9 +19,9 @@ from plait.wire.errors import NotFound, PlaitError, TimedOut
 T = TypeVar("T")
 DETAIL_S = 2.0
 """How long a response waits for the details that need a quorum."""
-NEW_ROW_S = 1.5
+NEW_ROW_MS = 1_500
 """How long a request waits for a name that is newer than the cached overview."""
-NEW_ROW_POLL_S = 0.1
+NEW_ROW_POLL_MS = 100
 
 
 class SubscriptionQuery(Params, frozen=True):
@@ -141,14 +141,15 @@ async def _group_offsets(call: Call, name: str, topics: list[str]) -> list[Json]
 
 async def _row(call: Call, kind: str, name: str, select: Callable[[Overview], list[T]]) -> Json:
     """Return the first row that `select` finds in the overview. Raises NotFound."""
-    deadline = trio.current_time() + NEW_ROW_S
+    clock = call.env.clock
+    deadline_ns = clock.monotonic_ns() + NEW_ROW_MS * 1_000_000
     while True:
         found = await call.broker.overview.get().wait()
         if rows := select(found):
             return fields_of(rows[0]) | {"time_ms": found.time_ms}
-        if trio.current_time() >= deadline:
+        if clock.monotonic_ns() >= deadline_ns:
             raise NotFound(f"there is no {kind} {name!r:.300}")
-        await trio.sleep(NEW_ROW_POLL_S)
+        await clock.sleep_until(clock.monotonic_ns() + NEW_ROW_POLL_MS * 1_000_000)
 
 
 async def _detail(call: Call, work: Awaitable[T]) -> tuple[T | None, Json | None]:

@@ -84,10 +84,10 @@ class Credentials(Params, frozen=True):
 
 
 class Api:
-    def __init__(self, env: Environment, broker: Broker) -> None:
+    def __init__(self, env: Environment, broker: Broker, new_secret: Callable[[], bytes]) -> None:
         self._env = env
         self._broker = broker
-        self._logins = Logins(broker, env.clock)
+        self._logins = Logins(broker, env.clock, new_secret)
 
     async def respond(self, request: HttpRequest, path: str, query: str) -> HttpResponse:
         """Raises Refusal."""

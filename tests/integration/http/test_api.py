@@ -6,11 +6,12 @@ from urllib.parse import urlencode
 import pytest
 
 import plait
+from plait.wire.partitioning import partition_for_key
 from tests.integration.brokers import Brokers
 from tests.integration.http.client import Api
 from tests.integration.secured import running
 
-HTML = {"Accept": "text/html,*/*"}
+KEY_OF_PARTITION_0 = next(key for key in (b"%d" % n for n in range(99)) if partition_for_key(key, 3) == 0)
 
 
 @pytest.fixture(scope="module")
@@ -44,14 +45,6 @@ def read_all(api, path, **query):
 
 def test_startup_prints_the_console_url(broker, api):
     broker.wait_for_log(f"console http://{api.address}/\n")
-
-
-def test_index_is_json_unless_the_client_asks_for_html(api):
-    assert api.get("/")["broker"] == "plait"
-    page = api.request("GET", "/", headers=HTML)
-    assert (page.status, page.headers["Content-Type"]) == (200, "text/html; charset=utf-8")
-    assert "default-src 'self'" in page.headers["Content-Security-Policy"]
-    assert page.body == api.get("/static/index.html")
 
 
 @pytest.mark.parametrize("name", ["../routes.py", "%2e%2e/routes.py", "../static/index.html", "", "none.js"])
@@ -121,7 +114,7 @@ def test_dead_letters_are_redriven(api, client):
 def test_topic_its_subscriptions_and_groups_are_browsed(api, client):
     topic = client.topic("events", partitions=3)
     topic.create_subscription("mail")
-    topic.publish_many([b"a0", b"a1", b"a2"], partition=0)
+    topic.publish_many([plait.Message(value, key=KEY_OF_PARTITION_0) for value in (b"a0", b"a1", b"a2")])
     for value in ("c0", "c1"):
         api.post("topics/events/messages", value=value, partition=2)
     everything = ["a0", "a1", "a2", "c0", "c1"]
@@ -134,9 +127,11 @@ def test_topic_its_subscriptions_and_groups_are_browsed(api, client):
     assert api.get("topics/events/subscriptions/mail")["detail"]["backlog_records"] == 5
     api.get_when("subscriptions?q=mail", lambda page: [each["backlog"] for each in page["items"]] == [5])
 
-    with topic.read(subscription="audit", start="earliest", partitions=[0]) as reader:
-        next(iter(reader))
-        reader.commit()
+    with topic.subscribe("audit", from_="beginning") as subscription:
+        for message in subscription:
+            if message.partition == 0:
+                subscription.commit()
+                break
     first = api.get("groups/audit")["offsets"][0]
     assert first == {"topic": "events", "partition": 0, "committed": 1, "end": 3, "lag": 2}
 

@@ -80,7 +80,7 @@ def test_token_ends_at_logout_or_with_a_new_password(api, admin, broker):
     assert first.get("session")["user"] == "bob"
     first.request("DELETE", "session")
     assert (first.request("GET", "queues").status, second.request("GET", "queues").status) == (401, 200)
-    admin.set_password("bob", "another long password")
+    admin.change_password("another long password", user="bob")
     assert second.get("session")["user"] is None
     assert "log in over HTTP" in broker.log
     assert not any(secret in broker.log for secret in (*tokens, PASSWORD))

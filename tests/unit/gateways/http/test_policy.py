@@ -11,7 +11,7 @@ from gateways.http.policy import ConsolePolicy
 from gateways.http.responses import Refusal
 from node.monitoring.health import Health
 from plait.config.settings import Settings
-from plait.serve import _http_routes, plan_startup
+from plait.serve_console import http_routes
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 
@@ -24,7 +24,7 @@ def routes_for(nursery, login_required, **settings):
     settings = Settings(**settings)
     environment = sim_environment(nursery, 1, SimDisk(Random(1))).environment
     collector = SimpleNamespace(health=Health(), scrape=metrics)
-    routes = _http_routes(environment, settings, plan_startup(settings), collector)
+    routes = http_routes(environment, settings, settings.http.partition(":")[0] or "127.0.0.1", False, collector)
     routes.broker = SimpleNamespace(auth=SimpleNamespace(required=login_required))
     return routes
 
@@ -50,7 +50,7 @@ async def test_disabled_console_leaves_only_health_and_metrics(nursery, settings
 async def test_login_or_setting_enables_the_console_off_loopback(nursery, login_required, mode):
     routes = routes_for(nursery, login_required, http="0.0.0.0:4152", insecure=True, console=mode)
     assert routes.console_url("http", "0.0.0.0:4152") == "http://localhost:4152/"
-    assert b"text/html" in (await get(routes, b"/")).headers
+    assert json.loads((await get(routes, b"/static/none.js")).body)["code"] == "not_found"
 
 
 @pytest.mark.parametrize("mode", ["auto", "on"])

@@ -71,7 +71,7 @@ async def served(scrape: Any = metrics, **limits: Any) -> AsyncIterator[Served]:
     async with trio.open_nursery() as nursery:
         world = sim_environment(nursery, 1, SimDisk(Random(1)), network=internet.network("broker"))
         health = Health()
-        routes = HttpRoutes(world.environment, health, scrape, ConsolePolicy(loopback=True))
+        routes = HttpRoutes(world.environment, health, scrape, ConsolePolicy(loopback=True), {}.get, bytes)
         gateway = HttpGateway(world.environment, routes, "127.0.0.1", 0, **limits)
         _, port = await gateway.start()
         nursery.start_soon(gateway.run)
