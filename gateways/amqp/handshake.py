@@ -58,6 +58,8 @@ def advance(session: Session, channel: int, command: Command) -> None:
 
 async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
     session.product = method.client_properties.get("product")
+    name = method.client_properties.get("connection_name") or session.product
+    session.client_name = name if isinstance(name, str) else ""
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict):
         session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)

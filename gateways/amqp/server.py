@@ -45,6 +45,9 @@ class AmqpGateway(Listener):
         self._sessions[connection.number] = session
         return session
 
+    def identify(self, session: Session) -> tuple[str, str, str]:
+        return session.login.principal.user, session.broker.names.name, session.client_name
+
     def encode_refusal(self, error: PlaitError) -> bytes:
         failure = translate(error)
         return frames.frame(frames.METHOD, 0, encode_method(ConnectionClose(failure.code, failure.text, 0, 0)))

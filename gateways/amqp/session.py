@@ -68,6 +68,7 @@ class Session:
         self.user = ""
         """The name that the client logged in with, even if authentication is off."""
         self.virtual_host = ""
+        self.client_name = ""
         self.product: object = None
         """The client library's name for itself."""
         self.capabilities: frozenset[str] = frozenset()

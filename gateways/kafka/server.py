@@ -50,6 +50,9 @@ class KafkaGateway(Listener):
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self.protocol, self._requests)
 
+    def identify(self, session: Session) -> tuple[str, str, str]:
+        return session.login.principal.user, "", session.client_id
+
     def encode_refusal(self, error: PlaitError) -> bytes:
         """Return nothing, because a Kafka broker only ever answers requests."""
         return b""

@@ -117,6 +117,8 @@ class Session(PipelinedSession[memoryview, Request]):
         super().__init__(env, node, listener_limits, client, driver)
         self.options = options
         self.routes = routes
+        self.client_id = ""
+        """From the latest request."""
         self.bare_tokens = False
         """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
         self._counters = counters
@@ -219,6 +221,7 @@ class Session(PipelinedSession[memoryview, Request]):
         request = Request(self, api, version, correlation_id, len(frame))
         if version in api.versions:
             request.client_id, request.body = decode_request(api, version, frame)
+            self.client_id = request.client_id
         elif key == API_VERSIONS_KEY:
             request.version = 0  # its handler reports the supported versions to a request without a body
         else:

@@ -1,11 +1,11 @@
-"""Handlers for queue administration: CLAIM, PURGE, REDRIVE and REDRIVES."""
+"""Handlers for queue administration: CLAIM, PURGE, REDRIVE, REDRIVES and DIAGNOSE."""
 
 from __future__ import annotations
 
 from gateways.native.session import Handler, Session
 from node.broker import NO_LIMIT, RedriveSpec
 from plait.wire import Buffer, messages
-from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
+from plait.wire.queue_admin import Claim, Diagnose, Purge, Redrive, Redrives
 
 
 def claim(session: Session, request: Claim, _: memoryview) -> None:
@@ -37,8 +37,13 @@ def redrives(session: Session, request: Redrives, _: memoryview) -> None:
     session.reply(request.correlation, promise)
 
 
+def diagnose(session: Session, request: Diagnose, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.overview.diagnose(request.name))
+
+
 QUEUE_ADMIN_HANDLERS: dict[int, Handler] = {
     Claim.KIND: claim,
+    Diagnose.KIND: diagnose,
     Purge.KIND: purge,
     Redrive.KIND: redrive,
     Redrives.KIND: redrives,

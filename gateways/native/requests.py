@@ -34,6 +34,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             f"the client {request.min_version} to {request.max_version}; upgrade the older one"
         )
     session.establish(request.namespace)
+    session.client_name = request.client
     session.publishing.leader_hints = request.options.get(messages.OPTION_LEADERS) is True
     broker = session.node
     limits = {

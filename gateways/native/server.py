@@ -32,5 +32,8 @@ class NativeGateway(Listener):
             self._broker, self.limits, self.counters, f"native/{connection.number}", connection, HANDLERS
         )
 
+    def identify(self, session: Session) -> tuple[str, str, str]:
+        return session.login.principal.user, session.broker.names.name, session.client_name
+
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"".join(connection_error(error))

@@ -46,6 +46,7 @@ class Session:
         "broker",
         "bytes_received",
         "client",
+        "client_name",
         "closed",
         "closing",
         "consumers",
@@ -85,6 +86,7 @@ class Session:
         self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked)
         self.hello: messages.Hello | None = None
         """The HELLO to answer once the client has logged in."""
+        self.client_name = ""
         self.established = False
         self.closing = False
         """Whether the session has stopped reading and responding."""

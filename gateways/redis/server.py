@@ -7,6 +7,7 @@ from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.listener import Listener
 from gateways.redis import metrics
+from gateways.redis.clients import Names
 from gateways.redis.handlers import HANDLERS
 from gateways.redis.session import Context, Session
 from gateways.redis.table import CommandTable
@@ -36,6 +37,10 @@ class RedisGateway(Listener):
 
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self._context.counters)
+
+    def identify(self, session: Session) -> tuple[str, str, str]:
+        names = session.state(Names)
+        return session.login.principal.user, "", names.client or names.library
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"-ERR max number of clients reached\r\n"

@@ -59,6 +59,7 @@ class Authenticator:
             self._auth.record_failure(request.http.peer_host, key.user, "credentials")
             raise
         request.principal, request.broker = self._sessions.get(key.user) or self._open_session(key.user)
+        request.http.user = key.user
 
     def _open_session(self, user: str) -> tuple[Principal, BrokerSession]:
         for deleted in [name for name in self._sessions if not self._auth.accounts.exists(name)]:

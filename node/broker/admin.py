@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
-from msgspec import convert
+from msgspec import UNSET, convert
 
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import ACCOUNTING_FEATURE
@@ -12,6 +13,7 @@ from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import SubscriptionInfo, TopicInfo
+from node.broker.stuck import explain, explain_stats
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.visibility import CatalogueVisibility
 from node.coordinator.registry import coordinator_groups
@@ -31,6 +33,7 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.groups import FetchOffsetsRpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
 from node.rpc.stream_groups import GroupBacklogsRpc
+from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 from replication.runtime.actor import Promise
@@ -121,7 +124,13 @@ class TopicAdmin:
             if each["kind"] == "shared" and each["subscription"] in shared:
                 each |= missing_dead_letter(self._metadata.catalogue, shared[each["subscription"]].settings)
         groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
-        return [*convert(found, list[SubscriptionInfo]), *groups]
+        described = []
+        for info in [*convert(found, list[SubscriptionInfo]), *groups]:
+            stuck = explain_stats(topic, stats, info.subscription if info.kind == "shared" else None)
+            if info.kind == "redis" and info.lag_records and not info.consumers:
+                stuck += explain(["no_consumers"])
+            described.append(replace(info, stuck=stuck or UNSET))
+        return described
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
         if (
@@ -216,7 +225,8 @@ class TopicAdmin:
         topic = self._resolver.find(name)
         stats = self._local_stats(topic) if local else await self._leader_stats(topic)
         warning = missing_dead_letter(self._metadata.catalogue, topic.settings)
-        return convert(describe_topic(topic, stats) | warning, TopicInfo)
+        stuck = [] if local else explain_stats(topic, stats, QUEUE_SUBSCRIPTION if topic.kind == "queue" else None)
+        return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
 
     async def _names(self, kind: str) -> list[TopicInfo]:
         await self._metadata.read_barrier()

@@ -13,14 +13,14 @@ import trio
 from msgspec import msgpack
 
 from node.broker.leader_reports import GroupReport, LeaderReports, PartitionReport
-from node.broker.overview_results import ConnectionInfo, Group, Overview
+from node.broker.overview_results import ConnectionInfo, Group, Overview, Stuck
 from node.broker.overview_rows import build_destination
-from node.broker.requests import spawn_request
+from node.broker.requests import map_result, spawn_request
 from node.groups.leader_cache import LeaderCache
 from node.metadata.service import Metadata
 from node.monitoring.totals import in_slices
 from node.replicas import Replicas
-from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.errors import BadRequest, NotFound, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
@@ -68,7 +68,17 @@ class ClusterOverview:
         """List the client connections of all nodes that respond."""
         return spawn_request(self._tasks, "connections", self._connections())
 
-    def lacks_quorum(self, group: int) -> bool:
+    def diagnose(self, name: str) -> Promise[list[Stuck]]:
+        """Return why a queue or topic is stuck, according to the overview. Rejects with NotFound."""
+
+        def find(overview: Overview) -> list[Stuck]:
+            if self._catalogue.topic(name) is None:
+                raise NotFound(f"there is no queue or topic {name!r}; check the name")
+            return next((each.stuck for each in overview.destinations if each.name == name), [])
+
+        return map_result(self.get(), find)
+
+    def _lacks_quorum(self, group: int) -> bool:
         """Return whether this node cannot reach a majority of a Raft group's replicas."""
         nodes = self._nodes(group)
         return bool(nodes) and 2 * sum(map(self._local.is_up, nodes)) <= len(nodes)
@@ -124,7 +134,7 @@ class ClusterOverview:
 
     def _outage(self, group: int, silent: set[int]) -> str:
         """Return why a partition has no report, or "" if a `silent` node, which is up, may be its leader."""
-        if self.lacks_quorum(group):
+        if self._lacks_quorum(group):
             return "no_quorum"
         return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
 

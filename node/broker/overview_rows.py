@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import QueueSettings
 from node.broker.leader_reports import GroupReport, PartitionReport
 from node.broker.overview_results import Destination, Subscription
-from node.broker.stuck import explain
+from node.broker.stuck import explain, is_paused
 from node.partition.delivery_report import DeliveryReport
 from node.state.machine import QUEUE_SUBSCRIPTION
 
@@ -26,7 +25,7 @@ def build_destination(
 ) -> Destination:
     """`outages` are the codes of the partitions without a report, and `shared` names the shared subscriptions."""
     present = [each for each in reports if each is not None]
-    paused = isinstance(topic.settings, QueueSettings) and topic.settings.paused
+    paused = is_paused(topic)
     codes = [*outages, *["disk_full"] * any(each.disk_full for each in present), *["paused"] * paused]
     is_queue = topic.kind == "queue"
     rows = [

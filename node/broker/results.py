@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec import UNSET, UnsetType
 
+from node.broker.stuck import Stuck
 from node.state.redrive import TaskRecord
 
 
@@ -49,6 +50,7 @@ class TopicInfo:
     partitions_detail: list[PartitionInfo]
     discarded: dict[str, int] | UnsetType = UNSET
     dead_letter_missing: bool | UnsetType = UNSET
+    stuck: list[Stuck] | UnsetType = UNSET
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,7 @@ class SubscriptionInfo:
     settings: dict[str, Any] | UnsetType = UNSET
     dead_letter_missing: bool | UnsetType = UNSET
     failure: str | UnsetType = UNSET
+    stuck: list[Stuck] | UnsetType = UNSET
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import QueueSettings
 from node.partition.delivery_report import POLLED_MS
+from node.partition.describe import PartitionStats
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +39,7 @@ _REASONS = (
     Stuck("paused", "Paused: messages are accepted but not delivered.", "Run `plait queue resume`."),
     Stuck(
         "no_consumers",
-        f"No consumers: messages are ready, but none is attached or has polled in the last {POLLED_MS // 1000} s.",
+        f"No consumers: messages are ready, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
         "Start a consumer.",
     ),
     Stuck(
@@ -68,7 +71,7 @@ _REASONS = (
 
 
 def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
-    """Combine the codes of several partitions, most serious first. `consumers` is their highest count."""
+    """Combine the codes of several partitions, most serious first. `consumers` is nonzero if any has one."""
     found = set(codes)
     if not found:
         return []
@@ -77,3 +80,20 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     if "paused" in found:
         found -= {"prefetch_full", "rate_limited"}
     return [each for each in _REASONS if each.code in found]
+
+
+def is_paused(topic: Topic) -> bool:
+    return isinstance(topic.settings, QueueSettings) and topic.settings.paused
+
+
+def explain_stats(topic: Topic, partitions: Sequence[PartitionStats], shared: str | None) -> list[Stuck]:
+    """Explain a queue or shared subscription from its leaders' statistics, or with None the topic itself."""
+    codes = ["paused"] if is_paused(topic) else []
+    for stats in partitions:
+        if stats.partition["failure"]:
+            codes.append("no_leader")
+        if stats.partition.get("disk_full"):
+            codes.append("disk_full")
+        if shared is not None:
+            codes += stats.stuck.get(shared, ())
+    return explain(codes, sum(shared in stats.attended for stats in partitions))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from cluster.catalogue.subscriptions import Subscription
@@ -12,6 +12,7 @@ from cluster.catalogue.topics import Topic
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import settings_to_mapping
 from node.partition.actor import Partition
+from node.partition.delivery_report import is_disk_full, report_delivery
 from node.state.machine import QUEUE_SUBSCRIPTION
 from replication.machine.interface import Role
 
@@ -24,6 +25,10 @@ class PartitionStats:
     """The partition's offsets, backlog and replicas, as shown to clients in `partitions_detail`."""
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """(backlog records, leased records, consumers) for each shared subscription."""
+    stuck: dict[str, list[str]] = field(default_factory=dict)
+    """The codes of each shared subscription (node/broker/stuck.py). Only a leader reports them."""
+    attended: frozenset[str] = frozenset()
+    """The shared subscriptions that have a consumer or were polled recently."""
 
     def pending_dead_letters(self, subscription: str) -> int:
         """Return how many dead letters of a queue or shared subscription have not been moved yet."""
@@ -62,6 +67,19 @@ def partition_stats(partition: Partition) -> PartitionStats:
         },
         shared,
     )
+
+
+def leader_stats(partition: Partition) -> PartitionStats:
+    """Return the statistics, together with the reasons why messages are not moving."""
+    stats = partition_stats(partition)
+    if partition.failure is not None:
+        return stats
+    if is_disk_full(partition):
+        stats.partition["disk_full"] = True
+    now_ms = partition.log_time_ms(partition.host.clock.monotonic_ns())
+    reports = {name: report_delivery(partition, name, now_ms) for name in stats.shared}
+    attended = frozenset(name for name, each in reports.items() if each.consumers)
+    return replace(stats, stuck={name: each.stuck for name, each in reports.items()}, attended=attended)
 
 
 def _discard_fields(partition: Partition) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Self
 from cluster.catalogue.subscriptions import Subscription, subscription_from
 from node.delivery.record_state import CRASHED, Loss
 from node.delivery.subscription import Settled
-from node.partition.describe import PartitionStats, partition_stats
+from node.partition.describe import PartitionStats, leader_stats
 from node.partition.fetch import Fetch, Fetched, Locate, Located
 from node.partition.mailbox import ConsumersGone, Submit
 from node.records.entries import Command
@@ -98,7 +98,7 @@ class DescribeRpc(BaseRpc):
 
         def on_result(done: Promise[int]) -> None:
             if done.error is None or isinstance(done.error, StorageDamaged):
-                promise.resolve(partition_stats(partition))
+                promise.resolve(leader_stats(partition))
             else:
                 promise.reject(done.error)
 
@@ -106,12 +106,21 @@ class DescribeRpc(BaseRpc):
 
     @staticmethod
     def encode_response(result: PartitionStats) -> Response:
-        return [result.partition, {name: list(each) for name, each in result.shared.items()}], ()
+        shared = {  # older nodes read and send only the first three values
+            name: [*each, name in result.attended, *result.stuck.get(name, ())]
+            for name, each in result.shared.items()
+        }
+        return [result.partition, shared], ()
 
     @staticmethod
     def decode_response(fields: list[Any], payload: memoryview) -> PartitionStats:
         partition, shared = fields
-        return PartitionStats(partition, {name: (each[0], each[1], each[2]) for name, each in shared.items()})
+        return PartitionStats(
+            partition,
+            {name: (each[0], each[1], each[2]) for name, each in shared.items()},
+            {name: each[4:] for name, each in shared.items()},
+            frozenset(name for name, each in shared.items() if any(each[2:4])),
+        )
 
 
 @dataclass(frozen=True, slots=True)

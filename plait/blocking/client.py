@@ -29,6 +29,7 @@ class Client(Wrapped[source.Client]):
     delete_group = call(source.Client.delete_group)
     describe_group = call(source.Client.describe_group)
     list = call(source.Client.list)
+    diagnose = call(source.Client.diagnose)
     cluster_status = call(source.Client.cluster_status)
     resize = call(source.Client.resize)
     change = call(source.Client.change)

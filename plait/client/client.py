@@ -62,6 +62,7 @@ from plait.wire.messages import (
     Resize,
 )
 from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
+from plait.wire.queue_admin import Diagnose
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
 from plait.wire.users import DeleteUser, ListUsers, SetAdministrator
 
@@ -149,6 +150,10 @@ class Client:
         """Return the settings and current state of a topic or queue. Raises NotFound."""
         result = await self._connection.request(lambda: Describe(0, name), Described)
         return _description(result.description)
+
+    async def diagnose(self, name: str) -> Sequence[dict[str, str]]:
+        """Return `Description.stuck` as of about a second ago. Unlike `describe`, this needs no quorum."""
+        return (await self._connection.request(lambda: Diagnose(0, name), Listed)).items
 
     async def list(self, kind: Kind | None = None) -> Sequence[Description]:
         """List the namespace's topics and queues, or only those of `kind`, sorted by name."""

@@ -65,6 +65,11 @@ class Description:
         """Messages removed from a queue without an ack, by reason. For a topic, see `Topic.subscriptions`."""
         return dict(self.details.get("discarded", {}))
 
+    @property
+    def stuck(self) -> list[dict[str, str]]:
+        """Why messages are not moving, most serious first. Each reason has a `code`, `message` and `advice`."""
+        return list(self.details.get("stuck", ()))
+
 
 class Destination:
     """Publishing and administration methods common to queues and topics."""

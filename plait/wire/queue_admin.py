@@ -1,4 +1,4 @@
-"""Queue administration requests: claim, purge and redrive."""
+"""Queue administration requests: claim, purge, redrive and diagnose."""
 
 from __future__ import annotations
 
@@ -73,10 +73,19 @@ class Redrives(Request):
     stop: bool
 
 
+@dataclass(slots=True)
+class Diagnose(Request):
+    """List the reasons why a queue or topic is stuck. It needs no quorum."""
+
+    KIND = 180
+    name: str
+
+
 _RANGES = ranges("first last", CLAIM_RANGES_MAX)
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("CLAIM", Claim, TAG, U31, _RANGES, U63, integer(1, I31_MAX), boolean),
     request("PURGE", Purge, NAME, POSITIONS, boolean, U63),
     request("REDRIVE", Redrive, NAME, NAME, NAME, NAME, U63, NAME),
     request("REDRIVES", Redrives, NAME, boolean),
+    request("DIAGNOSE", Diagnose, NAME),
 )

@@ -39,6 +39,7 @@ class HttpRequest:
         "peer_host",
         "respond",
         "target",
+        "user",
     )
 
     peer_host: str
@@ -51,6 +52,8 @@ class HttpRequest:
         """The path and query as the client sent them, without decoding."""
         self.headers = headers
         self.body = b""
+        self.user = ""
+        """Set by the handler once the request is authenticated."""
         self.keep_alive = True
         self.is_http_10 = False
         self.cancel: Callable[[], None] | None = None

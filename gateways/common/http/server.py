@@ -34,6 +34,9 @@ class HttpListener(Listener):
     def new_session(self, connection: Connection) -> HttpSession:
         return HttpSession(self, self.limits, connection)
 
+    def identify(self, session: HttpSession) -> tuple[str, str, str]:
+        return session.user, "", session.user_agent.decode("latin-1")
+
     def encode_refusal(self, error: PlaitError) -> bytes:
         response = self.refusal(status_of(error), error.message, {})
         return response.encode_head(CLOSE) + response.body

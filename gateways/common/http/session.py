@@ -42,12 +42,19 @@ class HttpSession:
         self.heartbeat_timeout_s = IDLE_TIMEOUT_S
         high, low = limits.outbox_bytes_high, limits.outbox_bytes_low
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self.proceed, self.proceed)
+        self.user_agent = b""
+        self._last_user = ""
         self._application = application
         self._driver = driver
         self._peer_host = driver.peer_host()
         self._parser = RequestParser(application.body_bytes_max)
         self._running: HttpRequest | None = None
         self._dispatching = False
+
+    @property
+    def user(self) -> str:
+        """The user of the current or last request."""
+        return (self._running.user if self._running is not None else "") or self._last_user
 
     @property
     def buffered_bytes(self) -> int:
@@ -121,6 +128,7 @@ class HttpSession:
 
     def _start(self, request: HttpRequest) -> None:
         self._running, self.heartbeat_timeout_s = request, 0.0
+        self.user_agent = request.headers.get(b"user-agent", b"")
         request.peer_host, request.respond = self._peer_host, partial(self._respond, request)
         try:
             self._application.handle(request)
@@ -129,6 +137,7 @@ class HttpSession:
             self._refuse(500, "the broker failed on this request; its log has the details")
 
     def _respond(self, request: HttpRequest, response: HttpResponse) -> None:
+        self._last_user = request.user
         if request is not self._running:
             return
         self._running, self.heartbeat_timeout_s = None, IDLE_TIMEOUT_S

@@ -7,7 +7,7 @@ from dataclasses import replace
 from node.broker.access.control import RIGHTS
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
-from node.broker.overview_results import ConnectionInfo, Destination, Overview
+from node.broker.overview_results import ConnectionInfo, Destination, Overview, Stuck
 from node.broker.requests import map_result, spawn_request
 from node.monitoring.totals import in_slices
 from replication.runtime.actor import Promise
@@ -25,6 +25,9 @@ class SessionOverview:
         if guard.unrestricted and not (guard.names.prefix or guard.names.escapes):
             return self._broker.overview.get()
         return spawn_request(self._broker.tasks, "overview", self._visible())
+
+    def diagnose(self, name: str) -> Promise[list[Stuck]]:
+        return self._broker.overview.diagnose(self._guard.visible_key(name))
 
     def connections(self) -> Promise[list[ConnectionInfo]]:
         """List all connections for an administrator, and otherwise the user's own."""

@@ -14,6 +14,7 @@ from plait.cli.common import warnings
 from plait.cli.common.options import NOT_GIVEN, Options
 from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.client import dead_letter
 from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
@@ -93,6 +94,7 @@ def describe(options: Options, kind: Kind, name: str) -> int:
     """Print the settings, partitions and subscriptions of a queue or topic."""
 
     async def work(client: Client) -> None:
+        await require_quorum(client, name)
         item = await open_existing(client, kind, name)
         found = await item.describe()
         subscriptions = await item.subscriptions() if isinstance(item, Topic) else []
@@ -116,6 +118,10 @@ def describe(options: Options, kind: Kind, name: str) -> int:
             print_table(
                 [_subscription(each) for each in subscriptions], ("subscription", "kind", "lag", "discarded")
             )
+        print_stuck(found.stuck, f"{kind} {name}")
+        for each in subscriptions:
+            own = [reason for reason in each.get("stuck", ()) if reason not in found.stuck]
+            print_stuck(own, f"subscription {each['subscription']}")
 
     return with_client(options, work)
 

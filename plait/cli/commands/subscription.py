@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
 
-from plait import Client, Consumer, SettingInvalid, Topic
+from plait import Client, Consumer, NotFound, SettingInvalid, Topic
 from plait.cli.commands.browse import (
     DEFAULT_PEEK_LIMIT,
     OpenTarget,
@@ -27,6 +27,7 @@ from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import NOT_GIVEN, Duration, Flag, HiddenAlias, Options, parse_position
 from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
 from plait.client.browse import Browsable
 from plait.client.queue_admin import CLAIM_RECORDS
@@ -68,6 +69,37 @@ def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
                 f"topic {topic} has no subscriptions; "
                 f"create one with: plait subscription create {shlex.quote(topic)} NAME"
             )
+        warn_failures(found)
+        warn_missing_targets(found)
+
+    return with_client(options, work)
+
+
+@app.command
+def describe(topic: str, name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Show a subscription's backlog and offsets, and why it is stuck.
+
+    Parameters
+    ----------
+    topic
+        Topic name.
+    name
+        Subscription name. Subscriptions of different kinds can share one, so JSON output is a list.
+    """
+
+    async def work(client: Client) -> None:
+        await require_quorum(client, topic)
+        listed = await (await client.topic(topic, create=False)).subscriptions()
+        found = [each for each in listed if each["subscription"] == name]
+        if not found:
+            advice = f"list them with: plait subscription list {shlex.quote(topic)}"
+            raise NotFound(f"topic {topic} has no subscription {name!r}; {advice}")
+        if options.json:
+            print_json(found)
+        else:
+            print_table([_row(each) for each in found], COLUMNS)
+            for each in found:
+                print_stuck(each.get("stuck", ()), f"subscription {name}")
         warn_failures(found)
         warn_missing_targets(found)
 

@@ -1,0 +1,32 @@
+"""The reasons why a queue or subscription is stuck, for the `describe` commands."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+
+import trio
+
+from plait import BadRequest, Client, Unavailable
+from plait.cli.common.output import print_line
+
+QUORUM_CHECK_S = 2.0
+"""How long `describe` waits before it asks whether the quorum is lost."""
+
+
+def print_stuck(reasons: Iterable[Mapping[str, str]], subject: str) -> None:
+    for each in reasons:
+        print()
+        print_line(f"{subject} is stuck. {each['message']}")
+        print_line(f"  {each['advice']}")
+
+
+async def require_quorum(client: Client, name: str) -> None:
+    """Wait until a queue or topic can be described. Raises Unavailable with the reason if it has no quorum."""
+    with trio.move_on_after(QUORUM_CHECK_S):
+        await client.describe(name)
+        return
+    with suppress(BadRequest):  # an older broker
+        for each in await client.diagnose(name):
+            if each["code"] == "no_quorum":
+                raise Unavailable(f"{name} is stuck. {each['message']} {each['advice']}")

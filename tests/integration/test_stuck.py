@@ -1,0 +1,139 @@
+"""Each reason for a stuck queue, as `describe` and the overview report it."""
+
+import json
+
+import pytest
+import trio
+
+import plait
+from tests.integration.clusters import WAIT_S, running_cluster
+from tests.integration.disk_pressure import FAST_SPACE_CHECKS, LOW, PLENTY, Machines
+from tests.integration.test_authentication import environment, run_cli
+from tests.integration.virtual_time import in_virtual_time
+
+
+def codes(reasons):
+    return [each["code"] for each in reasons]
+
+
+async def reports(queue, *expected):
+    """Wait until the description and the overview both give these reasons."""
+    with trio.move_on_after(WAIT_S):
+        while True:
+            seen = codes((await queue.describe()).stuck), codes(await queue._client.diagnose(queue.name))
+            if seen == (list(expected), list(expected)):
+                return
+            await trio.sleep(0.1)
+    pytest.fail(f"expected {expected}, got {seen}")
+
+
+@pytest.mark.parametrize(("partitions", "leases"), [(1, "durable"), (3, "soft")])
+@in_virtual_time
+async def test_no_consumers_paused_and_prefetch_full(plait_broker, partitions, leases):
+    async with plait_broker.connect() as client:
+        queue = await client.queue("jobs", partitions=partitions, leases=leases, lease_ms=3_600_000)
+        await reports(queue)
+        for number in range(12):
+            await queue.publish(b"job", partition=number % partitions)
+        await reports(queue, "no_consumers")
+        await queue.pause()
+        await reports(queue, "paused", "no_consumers")
+        await queue.resume()
+        async with queue.consume(prefetch=1) as consumer:
+            held = await anext(consumer)
+            await reports(queue, "prefetch_full")
+            await held.ack()
+            for _ in range(11):
+                await (await anext(consumer)).ack()
+            await reports(queue)
+        with pytest.raises(plait.NotFound):
+            await client.diagnose("missing")
+
+
+@in_virtual_time
+async def test_pull_consumers_count_until_they_stop_polling(plait_broker):
+    async with plait_broker.connect() as client:
+        queue = await client.queue("jobs", partitions=3)
+        for number in range(9):
+            await queue.publish(b"job", partition=number % 3)
+        await (await queue.receive(max_messages=1))[0].ack()
+        await trio.sleep(20)
+        assert (await queue.describe()).stuck == await client.diagnose("jobs") == []
+        await reports(queue, "no_consumers")
+
+
+@in_virtual_time
+async def test_blocked_message_group(plait_broker):
+    async with plait_broker.connect() as client:
+        queue = await client.queue("jobs", lease_ms=3_600_000)
+        for _ in range(2):
+            await queue.publish(b"job", group="a")
+        async with queue.consume(prefetch=10) as consumer:
+            head = await anext(consumer)
+            await reports(queue, "blocked_group")
+            await head.ack()
+            await anext(consumer)
+            await trio.sleep(5)
+            await reports(queue)
+
+
+@in_virtual_time
+async def test_delayed_rate_limited_and_blocked_dead_letters(plait_broker):
+    async with plait_broker.connect() as client:
+        later = await client.queue("later")
+        await later.publish(b"job", delay_s=3_600)
+        await reports(later, "delayed")
+
+        slow = await client.queue("slow", max_deliver_records_per_s=1, lease_ms=3_600_000)
+        await slow.publish_many([b"job"] * 200)
+        async with slow.consume(prefetch=200) as consumer:
+            await anext(consumer)
+            await reports(slow, "rate_limited")
+
+        failing = await client.queue("failing", dead_letter="dead")
+        await failing.publish(b"job")
+        await (await failing.receive())[0].reject()
+        await reports(failing, "dead_letters_blocked")
+        await client.queue("dead")
+        await reports(failing)
+
+
+async def cli(address, *arguments):
+    def run():
+        return run_cli(
+            [*arguments, "--server", address], stdin=b"", env=environment({}), cwd=None, timeout_s=WAIT_S
+        )
+
+    done = await trio.to_thread.run_sync(run)
+    return done.returncode, (done.stdout + done.stderr).decode()
+
+
+@pytest.mark.verify
+async def test_cluster_reports_no_consumers_disk_full_and_no_quorum(tmp_path):
+    machines = Machines()
+    async with running_cluster(tmp_path, FAST_SPACE_CHECKS, adjust=machines.adjust) as cluster:
+        address = cluster.addresses.split(",")[0]
+        async with plait.connect(address) as client:
+            queue, topic = await client.queue("jobs", partitions=3), await client.topic("events")
+            await topic.create_subscription("mail")
+            await topic.publish(b"event")
+            await queue.publish(b"job")
+            await reports(queue, "no_consumers")
+            assert "queue jobs is stuck. No consumers" in (await cli(address, "queue", "describe", "jobs"))[1]
+            _, output = await cli(address, "subscription", "describe", "events", "mail", "--json")
+            assert codes(json.loads(output)[0]["stuck"]) == ["no_consumers"]
+
+            machines[2].free_bytes = machines[3].free_bytes = LOW
+            await reports(queue, "disk_full", "no_consumers")
+            await reports(topic, "disk_full")
+            machines[2].free_bytes = machines[3].free_bytes = PLENTY
+
+            await cluster.kill(2)
+            await cluster.kill(3)
+            code, output = await cli(address, "queue", "describe", "jobs")
+            assert code != 0
+            assert "jobs is stuck. No quorum" in output
+            found = await cluster.node(1).broker.overview.get().wait()
+            assert found.missing_nodes == [2, 3]
+            assert [each.unavailable_partitions for each in found.destinations] == [1, 3]
+            assert not found.destinations[0].subscriptions[0].complete
