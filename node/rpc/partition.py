@@ -106,10 +106,10 @@ class DescribeRpc(BaseRpc):
 
     @staticmethod
     def encode_response(result: PartitionStats) -> Response:
-        shared = {  # older nodes read and send only the first three values
-            name: [*each, name in result.attended, *result.stuck.get(name, ())]
-            for name, each in result.shared.items()
-        }
+        shared: dict[str, list[Any]] = {name: list(each) for name, each in result.shared.items()}
+        for name, values in shared.items():  # older nodes read and send only the first three values
+            if result.stuck.get(name) or (name in result.attended and not values[2]):
+                values += [name in result.attended, *result.stuck.get(name, ())]
         return [result.partition, shared], ()
 
     @staticmethod

@@ -6,8 +6,11 @@ import pytest
 import trio
 
 import plait
-from tests.integration.clusters import WAIT_S, running_cluster
+from node.records.entries import KIND_COMMANDS
+from replication.machine.interface import Proposal
+from tests.integration.clusters import WAIT_S, running_cluster, until
 from tests.integration.disk_pressure import FAST_SPACE_CHECKS, LOW, PLENTY, Machines
+from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_authentication import environment, run_cli
 from tests.integration.virtual_time import in_virtual_time
 
@@ -96,6 +99,18 @@ async def test_delayed_rate_limited_and_blocked_dead_letters(plait_broker):
         await reports(failing, "dead_letters_blocked")
         await client.queue("dead")
         await reports(failing)
+
+
+async def test_damaged_partition_has_no_leader(tmp_path):
+    async with running_node(tmp_path) as node:
+        await node.broker.admin.create("queue", "jobs", {}).wait()
+        await node.broker.publisher.publish("jobs", 0, batch_of(b"job"), "c").wait()
+        group = node.replicas.group(node.metadata.catalogue.topic("jobs").groups[0])
+        group.propose([Proposal(KIND_COMMANDS + 100, 1, 0, b"from a newer version")], group.term)
+        await until(lambda: group.failure is not None)
+        stuck = (await node.broker.admin.describe("jobs").wait()).stuck
+        assert [each.code for each in stuck] == ["no_leader"]
+        assert await node.broker.overview.diagnose("jobs").wait() == stuck
 
 
 async def cli(address, *arguments):
