@@ -107,7 +107,7 @@ async def test_damaged_partition_has_no_leader(tmp_path):
         await node.broker.publisher.publish("jobs", 0, batch_of(b"job"), "c").wait()
         group = node.replicas.group(node.metadata.catalogue.topic("jobs").groups[0])
         group.propose([Proposal(KIND_COMMANDS + 100, 1, 0, b"from a newer version")], group.term)
-        await until(lambda: group.failure is not None)
+        await until(lambda: group.failure)
         stuck = (await node.broker.admin.describe("jobs").wait()).stuck
         assert [each.code for each in stuck] == ["no_leader"]
         assert await node.broker.overview.diagnose("jobs").wait() == stuck
