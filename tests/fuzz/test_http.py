@@ -5,11 +5,10 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateways.http.limits import HttpLimits
-from gateways.http.requests import HttpError, Request, RequestReader
-from gateways.http.responses import REASONS
+from gateways.common.http.parser import HEADERS_MAX, RequestParser
+from gateways.http.routes import split_target
 
-LIMITS = HttpLimits(target_bytes_max=60, head_bytes_max=300, pipelined_max=4)
+BODY_BYTES_MAX = 4
 LINES = st.sampled_from(
     [
         b"GET / HTTP/1.1\r\n",
@@ -35,25 +34,20 @@ PIECES = st.lists(st.one_of(LINES, LINES, LINES, st.binary(max_size=40)), max_si
 @given(PIECES, st.integers(1, 64))
 def test_arbitrary_bytes_are_parsed_or_rejected(pieces: list[bytes], size: int) -> None:
     data = b"".join(pieces)
-    reader = RequestReader(LIMITS)
-    found: list[Request] = []
+    parser = RequestParser(BODY_BYTES_MAX)
     for at in range(0, len(data), size):
-        try:
-            found += reader.feed(data[at : at + size])
-        except HttpError:
-            break
-    assert all(len(request.path) <= LIMITS.target_bytes_max for request in found)
-    assert len(found) <= data.count(b"HTTP/1.")
-    assert reader.error is None or (reader.error.reason and reader.error.status in REASONS)
+        parser.feed(data[at : at + size])
+    assert all(len(request.body) <= BODY_BYTES_MAX for request in parser.requests)
+    assert all("?" not in split_target(request.target)[0] for request in parser.requests)
+    assert len(parser.requests) <= data.count(b"\n")
+    assert parser.error is None or (parser.error.message and parser.error.status >= 400)
 
 
-@given(st.binary(max_size=200), st.integers(1, 5))
-def test_a_request_that_never_ends_is_refused(filling: bytes, size: int) -> None:
-    reader = RequestReader(LIMITS)
-    try:
-        reader.feed(b"GET / HTTP/1.1\r\nHost: x\r\n")
-        for _ in range(LIMITS.head_bytes_max):
-            reader.feed(b"X: " + filling.replace(b"\r", b"").replace(b"\n", b"") + b"\r\n")
-    except HttpError:
-        return
-    raise AssertionError("it was never refused")
+@given(st.binary(max_size=200))
+def test_a_request_that_never_ends_is_refused(filling: bytes) -> None:
+    parser = RequestParser(BODY_BYTES_MAX)
+    parser.feed(b"GET / HTTP/1.1\r\nHost: x\r\n")
+    for _ in range(HEADERS_MAX + 1):
+        parser.feed(b"X: " + filling.replace(b"\r", b"").replace(b"\n", b"") + b"\r\n")
+    assert parser.error is not None
+    assert parser.buffered_bytes == 0

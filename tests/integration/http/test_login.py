@@ -1,10 +1,14 @@
 """Logins, permissions, namespaces and the audit log of the HTTP API."""
 
+import json
+import ssl
+from urllib.request import Request, urlopen
+
 import pytest
 
 import plait
 from tests.integration.http.client import Api
-from tests.integration.secured import running
+from tests.integration.secured import Authority, running, tls_flags
 
 PASSWORD = "correct horse battery"
 
@@ -84,3 +88,15 @@ def test_token_ends_at_logout_or_with_a_new_password(api, admin, broker):
     assert second.get("session")["user"] is None
     assert "log in over HTTP" in broker.log
     assert not any(secret in broker.log for secret in (*tokens, PASSWORD))
+
+
+def test_tls_port_serves_the_api_only_over_tls(tmp_path):
+    authority = Authority(tmp_path, "ca")
+    with running(tmp_path, *tls_flags(authority.issue("node"))) as broker:
+        address = broker.address("http")
+        broker.wait_for_log(f"console https://{address}/")
+        request = Request(f"https://{address}/api/v1/session", b"{}", {"Content-Type": "application/json"})
+        with urlopen(request, context=ssl.create_default_context(cafile=authority.file), timeout=60) as response:
+            assert json.load(response)["login_required"] is False
+        assert Api(address).request("GET", "/healthz").status == 200
+        assert "requires TLS" in Api(address).request("GET", "session").body["error"]
