@@ -229,7 +229,7 @@ class Node:
         if self.store.unattributed_loss is not None:
             raise StorageDamaged(
                 f"{self.store.unattributed_loss}, so acknowledged messages may be lost. "
-                "Restore the file from a backup"
+                "Restore the file from a backup, or salvage the rest with `plait recover`"
             )
 
     # identity and peers
@@ -240,7 +240,7 @@ class Node:
         if self.store.groups():
             raise StorageDamaged(
                 f"this data directory has messages, but its node identity files ({' and '.join(FILES)}) "
-                "are missing; restore one of them"
+                "are missing; restore one of them, or run `plait recover`"
             )
         disk = environment.random.getrandbits(DISK_BITS) | 1
         if settings.join:
@@ -281,7 +281,8 @@ class Node:
         if identity.founders and sorted(identity.founders) != sorted(initial):
             raise BadRequest(
                 f"this node's cluster was bootstrapped by the nodes {sorted(identity.founders)}, not "
-                f"{sorted(initial)}; pass the original --initial, omit it, or use another directory"
+                f"{sorted(initial)}; pass the original --initial, omit it (as needed after `plait recover`), "
+                "or use another directory"
             )
 
     async def _connect_peers(self) -> None:

@@ -134,7 +134,7 @@ def serve(settings: Settings) -> int:
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
     gc.disable()  # imports create many objects but no garbage
-    _use_server_packages()
+    use_server_packages()
     _set_up_allocator()
     profile = os.environ.get(PROFILE_VARIABLE, "")
     return _run_profiled(settings, plan, profile) if profile else _run(settings, plan)
@@ -576,7 +576,7 @@ def _enable_gc() -> None:
     gc.enable()
 
 
-def _use_server_packages() -> None:
+def use_server_packages() -> None:
     here = os.path.dirname(os.path.abspath(__file__))
     packed = os.path.join(here, "_server")
     sys.path.insert(0, packed if os.path.isdir(packed) else os.path.dirname(here))

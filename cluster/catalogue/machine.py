@@ -100,7 +100,7 @@ class Result:
 
 
 class Catalogue:
-    """The cluster metadata. Only `apply_command` and `restore` modify it."""
+    """The cluster metadata. Only `apply_command`, `restore` and `fork` modify it."""
 
     def __init__(self) -> None:
         self.cluster_id = ""
@@ -519,6 +519,24 @@ class Catalogue:
         self.version += 1
         self.log_time_ms = max(self.log_time_ms, log_time_ms)
         return self.log_time_ms
+
+    # Disaster recovery
+
+    def fork(self, cluster_id: str, survivor: Node, min_version: int, skipped_groups: int) -> None:
+        """Become the catalogue of a new cluster in which `survivor` has the only replica of every group.
+
+        This replica may have lagged, so partitions can refer to later versions and groups. Those are skipped.
+        """
+        self.cluster_id = cluster_id
+        self.version = max(self.version, min_version) + 1
+        self._topics.allocate_groups(skipped_groups)
+        for node in self.nodes():
+            if node.node_id != survivor.node_id:
+                self._members.remove(node.node_id)
+        self._members.revive(survivor)
+        for group, _ in list(self._assignments.items()):
+            self._assignments.put(group, initial_assignment([Placement(survivor.node_id, True)]))
+        self._assignments.put(METADATA_GROUP, initial_metadata_assignment({survivor.node_id: True}))
 
     # Snapshots
 

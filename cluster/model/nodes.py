@@ -172,6 +172,11 @@ class Nodes:
         while len(self._removed) > REMOVED_MAX:
             del self._removed[min(self._removed)]
 
+    def revive(self, node: Node) -> None:
+        """Store a node as active and alive, even if it was removed."""
+        self._removed.pop(node.node_id, None)
+        self.put(replace(node, state="active", dead=False))
+
     def put(self, node: Node) -> Node:
         self._nodes[node.node_id] = node
         self._next = max(self._next, node.node_id + 1)

@@ -25,10 +25,12 @@ DEAD_LETTER_CYCLE = "dead-letter-cycle"
 DEAD_LETTER_UNSET = "dead-letter-unset"
 DEAD_LETTER_UNROUTABLE = "dead-letter-unroutable"
 DELETED = "deleted"
+DAMAGED = "damaged"
 DISCARD_REASONS = (
     *record_state.REASONS.values(),
     *(PURGED, RETENTION, SEEK, COMPACTED, UNDECODABLE, DEAD_LETTER_CYCLE, DEAD_LETTER_UNSET, DELETED),
     DEAD_LETTER_UNROUTABLE,
+    DAMAGED,
 )
 """Snapshots, `describe` and metric labels all use these strings, so they never change."""
 

@@ -82,14 +82,14 @@ class GroupRegistry:
 
     def stored_replicas(self) -> list[tuple[int, int]]:
         """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""
-        return sorted(_split_log_id(log) for log in self._store.groups())
+        return sorted(split_log_id(log) for log in self._store.groups())
 
     def log_of(self, group: int, replica: int) -> GroupLog:
         """Return a replica's log, creating it if needed (the node may have crashed just after the assignment)."""
         number = _log_id(group, replica)
         if self._store.has(number):
             return self._store.log(number)
-        self._replicas.setdefault(group, {})[_split_log_id(number)[1]] = None
+        self._replicas.setdefault(group, {})[split_log_id(number)[1]] = None
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
@@ -138,7 +138,7 @@ class GroupRegistry:
         number = _log_id(group, replica)
         if self._in_use.get(group) == number:
             self.unregister(group)
-        self._replicas.get(group, {}).pop(_split_log_id(number)[1], None)
+        self._replicas.get(group, {}).pop(split_log_id(number)[1], None)
         if self._store.has(number):  # there is no log if the topic was deleted before it was opened
             self._store.delete(number, partial(_on_dropped, group))
 
@@ -169,12 +169,13 @@ def _log_id(group: int, replica: int) -> int:
     return group if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX else replica << GROUP_BITS | group
 
 
-def _split_log_id(log: int) -> tuple[int, int]:
+def split_log_id(log: int) -> tuple[int, int]:
+    """Return the Raft group and the replica id of a log. An original replica reports INITIAL_REPLICA."""
     return log & ((1 << GROUP_BITS) - 1), log >> GROUP_BITS
 
 
 def _group_of(log: GroupLog) -> int:
-    return _split_log_id(log.group)[0]
+    return split_log_id(log.group)[0]
 
 
 def _on_dropped(group: int, error: Exception | None) -> None:

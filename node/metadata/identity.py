@@ -130,9 +130,14 @@ def read_identity(disk: Disk) -> NodeIdentity | None:
     if not found and unreadable:
         raise StorageDamaged(
             f"{' and '.join(unreadable)}: damaged, so the node that owns this data directory cannot be "
-            "identified. Restore one of these files from a backup"
+            "identified. Restore one of these files from a backup, or run `plait recover`"
         )
     return max(found, key=lambda each: each.starts, default=None)
+
+
+def has_identity(disk: Disk) -> bool:
+    """Return whether a copy of the identity is intact (blocking). Raises StorageDamaged for a newer format."""
+    return any(_is_valid(disk, name) for name in FILES)
 
 
 def write_identity(disk: Disk, identity: NodeIdentity) -> None:

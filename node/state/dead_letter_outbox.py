@@ -182,6 +182,12 @@ class Outbox:
         self._waiting = deque([*entries[:keeps_head], *cut])
         self._recount()
 
+    def clear(self) -> None:
+        """Drop all pending records, including routed ones."""
+        self._waiting.clear()
+        self.routed = RoutedDeadLetters()
+        self._recount()
+
     def _recount(self) -> None:
         routed = (each.entry for batch in self.routed.unfinished() for each in batch.ranges)
         self.records = sum(each.records for each in chain(self._waiting, routed))

@@ -66,6 +66,13 @@ def build() -> App:
         "Imports TARGET from the current directory. SIGTERM or Ctrl-C lets running handlers finish; a second "
         "signal exits at once.",
     )
+    app.command(
+        "plait.cli.commands.recover:recover",
+        name="recover",
+        help="Recover from a lost quorum or damaged storage.\n\n"
+        "Turns the data directory of a stopped node into a new one-node cluster that other nodes can join. Shows "
+        "what may be lost and asks for confirmation first. The old files are kept.",
+    )
     app.command("plait.cli.commands.importer:app", name="import", help="Import another broker's definitions.")
     app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
     return app

@@ -52,6 +52,8 @@ STALE_DISK = "older_life"
 """Refusal code for a node whose disk was rolled back."""
 NODE_REMOVED = "forgotten"
 """Refusal code for a node that was removed from the cluster."""
+RECOVERED_FROM = " from "
+"""In the name of a cluster made by `plait recover`, precedes each of the clusters that it replaces."""
 
 HELLO = 1
 WELCOME = 2
@@ -291,6 +293,12 @@ def check_hello(hello: Hello, mine: Identity, seen: Incarnation) -> int:
 
     `seen` is the dialer's last known incarnation.
     """
+    if hello.identity.cluster_id.partition(RECOVERED_FROM)[0] in mine.cluster_id.split(RECOVERED_FROM)[1:]:
+        raise Refusal(
+            NODE_REMOVED,
+            "this node's cluster was replaced with `plait recover`; start the node with an empty data directory "
+            "and --join, as a new node",
+        )
     if hello.target != mine.node_id:
         raise Refusal("target", f"you meant node {hello.target}, this is node {mine.node_id}: check the addresses")
     _check_identity(hello.identity, mine, seen)

@@ -33,6 +33,18 @@ class StorageFailed(Exception):
     """
 
 
+class DirectoryIncomplete(StorageFailed):
+    """The data directory has lost data of unknown groups."""
+
+    def __init__(self, file: str, problem: str) -> None:
+        super().__init__(
+            f"{file} {problem}, so acknowledged messages may be lost. Restore the file, "
+            "replace this node if it is part of a cluster, or salvage the rest with `plait recover`"
+        )
+        self.file = file
+        self.problem = problem
+
+
 class StorageLocked(Exception):
     """Another process has the data directory open."""
 
@@ -86,19 +98,11 @@ class Damage:
     def error(self, group: int) -> StorageDamaged:
         return StorageDamaged(
             f"storage is damaged: {self}. Without a healthy replica on another node, restore the data directory "
-            "from a backup, or recreate the affected queue or topic",
+            "from a backup, or salvage the rest with `plait recover`",
             group=group,
             file=self.file,
             position=self.position,
         )
-
-
-def incomplete(file: str, problem: str) -> StorageFailed:
-    """Build the error for a data directory that has lost data of unknown groups."""
-    return StorageFailed(
-        f"{file} {problem}, so acknowledged messages may be lost. Restore the file, "
-        "or replace this node if it is part of a cluster"
-    )
 
 
 def newer_format(file: str, version: int) -> StorageFailed:

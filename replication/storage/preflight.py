@@ -6,12 +6,15 @@ from contextlib import closing, suppress
 
 from replication.runtime.environment import Disk
 from replication.storage import segments, snapshots, wal
-from replication.storage.damage import incomplete, newer_format
+from replication.storage.damage import DirectoryIncomplete, StorageFailed, newer_format
 from replication.storage.file_frame import HEADER_BYTES
 from replication.storage.incarnation import read_incarnation
 from replication.storage.manifest import Manifest, read_manifest
 from replication.storage.recovery import DAMAGED_SUFFIX, RELINK_SUFFIX, file_numbers
 from replication.storage.wal_format import FILE_HEADER_POSITIONS, FILE_MAGIC, FORMAT_VERSION
+
+RECOVERY_MARKER = "recovering"
+"""A file that exists while `plait recover` exchanges the directory's old and new files."""
 
 
 def check_directory(disk: Disk) -> Manifest | None:
@@ -19,6 +22,8 @@ def check_directory(disk: Disk) -> Manifest | None:
 
     Raises StorageFailed for a newer format, a missing snapshot file, or a missing or truncated newest WAL file.
     """
+    if RECOVERY_MARKER in disk.list(""):
+        raise StorageFailed("`plait recover` was interrupted in this data directory; run it again to finish")
     _check_format(disk, wal.FOLDER, ".wal", FILE_MAGIC)
     _check_format(disk, snapshots.FOLDER, ".snap", snapshots.MAGIC)
     _check_format(disk, segments.FOLDER, ".seg", segments.MAGIC)
@@ -35,16 +40,16 @@ def check_directory(disk: Disk) -> Manifest | None:
         # Every start begins a WAL file, and snapshot file N is written after WAL file N + 1 is begun.
         expected = max(expected, incarnation, max(present, default=0) + 1)
     if newest < expected:
-        raise incomplete(wal.file_name(expected), "is missing")
+        raise DirectoryIncomplete(wal.file_name(expected), "is missing")
     if manifest is None or manifest.wal_number < newest:
         return None  # a crash interrupted the rotation, or a version that keeps no manifest has run since
     for number in manifest.snapshots:
         if number not in present:
-            raise incomplete(snapshots.file_name(number), "is missing")
+            raise DirectoryIncomplete(snapshots.file_name(number), "is missing")
     with closing(disk.open(wal.file_name(newest))) as file:
         if file.size() < manifest.wal_size_bytes:
             problem = f"is truncated to {file.size()} of {manifest.wal_size_bytes} bytes"
-            raise incomplete(wal.file_name(newest), problem)
+            raise DirectoryIncomplete(wal.file_name(newest), problem)
     return manifest
 
 

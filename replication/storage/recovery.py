@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from replication.machine.interface import Range
 from replication.runtime.environment import Disk, File
 from replication.storage import snapshots, wal
-from replication.storage.damage import Damage, incomplete
+from replication.storage.damage import Damage, DirectoryIncomplete
 from replication.storage.manifest import Manifest
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import FOLDER as SEGMENT_FOLDER
@@ -129,7 +129,7 @@ def read_disk(
         last_seq = result.last_block.seq if result.last_block is not None else result.next_header.previous_seq
         if last_seq < manifest.synced_seq:
             problem = f"ends at block {last_seq}, but block {manifest.synced_seq} was synced"
-            raise incomplete(wal.file_name(manifest.wal_number), problem)
+            raise DirectoryIncomplete(wal.file_name(manifest.wal_number), problem)
         _mark_missing_segments(disk, manifest)
     _read_segments(disk, segment_files, snapshot_files.flushed_through, result)
     return result
@@ -177,7 +177,7 @@ def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
     result = RecoveredFiles(next_header=FileHeader(max([covered, *numbers]) + 1, 0, 0, 0, 0))
     chain = _chain([_LogContent(disk, number) for number in numbers], covered, result)
     if chain and chain[-1].header is None:
-        raise incomplete(chain[-1].name, "has no readable header")
+        raise DirectoryIncomplete(chain[-1].name, "has no readable header")
     for at, content in enumerate(chain):
         _scan_wal_file(content, chain[at + 1] if at + 1 < len(chain) else None, result)
     return result

@@ -14,14 +14,14 @@ import msgspec
 from plait.bench.harness.run import profiled
 from plait.bench.raft.plan import NodeConfig
 from plait.config import logging
-from plait.serve import _enable_gc, _set_up_allocator, _use_server_packages
+from plait.serve import _enable_gc, _set_up_allocator, use_server_packages
 
 
 def main() -> None:
     """Run a node with the broker's allocator and garbage collector settings."""
     config = msgspec.json.decode(sys.argv[1], type=NodeConfig)
     gc.disable()
-    _use_server_packages()
+    use_server_packages()
     _set_up_allocator()
     logging.configure("console", "warning")
     with profiled(config.profile):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import asdict
 from typing import Annotated
@@ -14,7 +13,7 @@ from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
 from plait.cli.common.options import Duration, Flag, HiddenAlias, Options
 from plait.cli.common.output import Progress, print_json, print_line
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.session import confirm, usage_error, with_client
 from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
 from plait.config.escaping import escape
@@ -35,7 +34,7 @@ def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Opt
         Skip the confirmation prompt.
     """
     which = "all messages" if leased else "all unleased messages"
-    if not yes and (exit_code := _confirm(f"Permanently delete {which} of queue {name}?")) is not None:
+    if not yes and (exit_code := confirm(f"Permanently delete {which} of queue {name}?")) is not None:
         return exit_code
 
     async def work(client: Client) -> None:
@@ -188,14 +187,3 @@ def _format_redrive(name: str, status: RedriveStatus) -> Iterator[str]:
         yield f"  {count:,} skipped: {reason}"
     if status.problem:
         yield f"  blocked: {status.problem}"
-
-
-def _confirm(prompt: str) -> int | None:
-    """Prompt for confirmation. Return None if the user confirms, otherwise the exit code."""
-    if not sys.stdin.isatty():
-        return usage_error("this cannot be undone; pass --yes to confirm")
-    sys.stderr.write(f"{escape(prompt)} [y/N] ")
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() in ("y", "yes"):
-        return None
-    return usage_error("cancelled")

@@ -13,6 +13,7 @@ from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
 from plait.client.address import redact
 from plait.config import exit_codes
+from plait.config.escaping import escape
 
 CLIENT_NAME = "plait command line"
 
@@ -74,6 +75,17 @@ async def _interruptible(work: Callable[[], Awaitable[None]]) -> None:
 def usage_error(message: str) -> int:
     exit_codes.print_error(message)
     return exit_codes.USAGE
+
+
+def confirm(prompt: str) -> int | None:
+    """Prompt for confirmation. Return None if the user confirms, otherwise the exit code."""
+    if not sys.stdin.isatty():
+        return usage_error("this cannot be undone; pass --yes to confirm")
+    sys.stderr.write(f"{escape(prompt)} [y/N] ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+        return None
+    return usage_error("cancelled")
 
 
 def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseException]) -> int:

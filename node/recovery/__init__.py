@@ -1,0 +1,1 @@
+"""Offline recovery from a lost quorum or damaged storage."""

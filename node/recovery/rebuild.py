@@ -1,0 +1,288 @@
+"""Rebuild surviving data directories as the directory of a new one-node cluster.
+
+    choose the newest log of each group ─> replay ─> repair ─> write a snapshot and the needed batches per group
+
+The cluster gets a new id, because offsets, lease ids and producer ids that the lost nodes issued may be issued
+again. Clients compare cluster ids before they reuse any of these.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
+from cluster.catalogue.topics import Topic
+from cluster.model.commands import Bootstrap, Command, CreateTopic, encode_command
+from cluster.model.nodes import Node
+from node.coordinator.group_coordinator import CoordinatorState
+from node.groups.registry import split_log_id
+from node.metadata.identity import DISK_BITS, NodeIdentity, has_identity, read_identity, write_identity
+from node.recovery import repair
+from node.recovery.replay import (
+    ReplayedPartition,
+    SurvivingLog,
+    replay_catalogue,
+    replay_coordinator,
+    replay_partition,
+)
+from node.recovery.report import Report, RewoundOffset, TopicReport
+from node.state.machine import PartitionState
+from node.structures.ranges import Range, extend, subtract
+from plait.wire.errors import BadRequest, StorageDamaged
+from replication.machine.interface import run_steps
+from replication.peers.protocol import CLUSTER_ID_LENGTH_MAX, RECOVERED_FROM
+from replication.raft.envelope import wrap
+from replication.raft.membership import Membership
+from replication.runtime.environment import Environment
+from replication.storage.damage import INDEX_UNKNOWN
+from replication.storage.flush import is_needed
+from replication.storage.salvage import SalvagedStore
+from replication.storage.store_writer import StoreWriter
+
+SKIPPED_TERMS = 1_000
+"""Added to the highest Raft term. Kafka clients ignore a leader whose epoch is below one that they have seen."""
+SKIPPED_GROUPS = 10_000
+"""Raft group ids left unused, in case the lost nodes allocated them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Survivor:
+    store: SalvagedStore
+    identity: NodeIdentity | None
+    """None if both identity files are lost."""
+
+    @classmethod
+    def read(cls, environment: Environment) -> Survivor:
+        """Read a locked data directory without changing it. Raises OSError, StorageFailed or StorageDamaged."""
+        store = SalvagedStore(environment)
+        identity = read_identity(environment.disk) if has_identity(environment.disk) else None
+        if identity is None:
+            store.problems["node.a and node.b are missing or damaged"] = None
+        return cls(store, identity)
+
+
+class Recovery:
+    """The state of the new cluster. `plan` builds it in memory, and `write` stores it."""
+
+    def __init__(self, survivors: Sequence[Survivor]) -> None:
+        """The new node takes the id of the first survivor. Raises BadRequest if their clusters differ."""
+        self._survivors = survivors
+        clusters = [each.identity.cluster if each.identity else None for each in survivors]
+        if len(survivors) > 1 and (None in clusters or len(set(clusters)) > 1):
+            raise BadRequest(f"only directories of one cluster can be merged, but these belong to {clusters}")
+        self._logs: dict[int, SurvivingLog] = {}
+        logs = [
+            SurvivingLog(each.store, log, each.identity.node_id if each.identity else 0)
+            for each in survivors
+            for log in each.store.logs.values()
+            if log.last_index
+        ]
+        for each in sorted(logs, key=lambda each: (each.log.last_term, each.log.last_index, not each.log.damages)):
+            self._logs[split_log_id(each.log.group)[0]] = each
+        if not logs:
+            raise BadRequest("the data directory has no readable data; use another node's, or restore a backup")
+        self._term = max(max(each.log.hard_state.term, each.log.last_term) for each in logs) + SKIPPED_TERMS
+        self._catalogue = Catalogue()
+        self._partitions: dict[int, ReplayedPartition] = {}
+        self._coordinators: dict[int, CoordinatorState] = {}
+        self._warnings: list[str] = []
+
+    async def plan(self, environment: Environment) -> Report:
+        """Replay and repair every group. Raises OSError, or NewerVersion."""
+        old = self._survivors[0].identity
+        await self._replay_catalogue(old.node_id if old else 1)
+        catalogue = self._catalogue
+        node_id = old.node_id if old else catalogue.nodes()[0].node_id
+        await self._replay_groups()
+        orphans = await self._replay_orphans()
+        unconfirmed = {group for group in self._partitions if self._may_lag(group, node_id)}
+        removed = [node.node_id for node in catalogue.nodes() if node.node_id != node_id]
+        if removed:
+            self._warn_of_lag(node_id)
+
+        partitions = [*self._partitions.values(), *orphans.values()]
+        repair.end_transactions(partitions, self._coordinators.values())
+        for partition in partitions:
+            repair.forget_senders(partition.state)
+            repair.discard_unreadable(partition)
+        rewound: list[RewoundOffset] = []
+        for coordinator in self._coordinators.values():
+            repair.forget_unknown_topics(coordinator, catalogue)
+            rewound += (
+                RewoundOffset(*each) for each in repair.rewind_offsets(coordinator, catalogue, self._partitions)
+            )
+        version = max((repair.newest_catalogue_version(each.state) for each in partitions), default=0)
+        self._fork(node_id, environment.random.getrandbits(DISK_BITS) | 1, version)
+        self._adopt(orphans)
+        return Report(
+            node_id,
+            catalogue.cluster_id,
+            removed,
+            list(dict.fromkeys(problem for each in self._survivors for problem in each.store.problems)),
+            self._warnings,
+            [self._report(topic, unconfirmed) for topic in catalogue.topics() if topic.name != COORDINATOR_TOPIC],
+            rewound,
+            sum(each.size_bytes for each in self._partitions.values()),
+        )
+
+    async def write(self, environment: Environment, on_copied: Callable[[int], None]) -> None:
+        """Write the planned cluster to an empty directory. `on_copied` gets byte counts. Raises OSError."""
+        writer = StoreWriter(environment)
+        self._catalogue.applied_index = index = self._last_index(self._logs.get(METADATA_GROUP))
+        self._add_snapshot(writer, METADATA_GROUP, index, 0, self._catalogue.snapshot())
+        for group, coordinator in self._coordinators.items():
+            index = self._last_index(self._logs.get(group))
+            self._add_snapshot(writer, group, index, 0, run_steps(coordinator.snapshot()))
+        for group, partition in self._partitions.items():
+            state = partition.state
+            await _copy_batches(writer, group, partition, on_copied)
+            index = self._last_index(partition.source)
+            self._add_snapshot(writer, group, index, max(0, state.next_offset - 1), state.snapshot())
+        await writer.finish()
+        write_identity(environment.disk, self._identity)
+
+    # Replay
+
+    async def _replay_catalogue(self, node_id: int) -> None:
+        source = self._logs.get(METADATA_GROUP)
+        if source is not None:
+            self._catalogue = await replay_catalogue(source, stop_at_gap=False)
+            # A lost entry that created a topic would give every later topic the data of another.
+            if source.has_gaps and not self._matches_logs(source):
+                self._catalogue = await replay_catalogue(source, stop_at_gap=True)
+        if not self._catalogue.cluster_id:
+            self._apply(Bootstrap("lost", 0, {node_id: 1}, COORDINATORS))
+            self._warnings.append(
+                "The catalogue is lost, with all names, settings, exchanges and users. Authentication is off."
+            )
+        elif source is not None and source.has_gaps:
+            self._warnings.append("Some changes to the catalogue are lost. Check settings, users and permissions.")
+
+    def _matches_logs(self, source: SurvivingLog) -> bool:
+        """Return whether the catalogue assigns to its node exactly the groups that the node has logs of."""
+        assigned = {
+            group for group, each in self._catalogue.assignments.items() if each.replica_on(source.node_id)
+        }
+        return assigned == {split_log_id(log)[0] for log in source.store.logs}
+
+    async def _replay_groups(self) -> None:
+        for topic in self._catalogue.topics():
+            for group in topic.groups:
+                source, is_queue = self._logs.get(group), topic.kind == "queue"
+                if topic.name == COORDINATOR_TOPIC:
+                    self._coordinators[group] = await replay_coordinator(source)
+                elif source is None:
+                    self._partitions[group] = ReplayedPartition(PartitionState(is_queue))
+                else:
+                    self._partitions[group] = await replay_partition(source, is_queue)
+        sources = [self._logs.get(group) for group in self._coordinators]
+        if lost := sum(source is None or source.has_gaps for source in sources):
+            self._warnings.append(
+                f"{lost} of the {len(sources)} partitions that store committed offsets are missing or damaged. "
+                "Their consumer groups resume from older offsets, or as new groups do."
+            )
+
+    async def _replay_orphans(self) -> dict[int, ReplayedPartition]:
+        """Replay the partitions whose creation is missing from the catalogue."""
+        catalogue = self._catalogue
+        return {
+            group: await replay_partition(source, is_queue=False)
+            for group, source in sorted(self._logs.items())
+            if catalogue.assignment(group) is None and not catalogue.group_is_deleted(group)
+        }
+
+    def _may_lag(self, group: int, node_id: int) -> bool:
+        """Return whether the group's other voters could have committed entries that no survivor has."""
+        assignment = self._catalogue.assignment(group)
+        assert assignment is not None, "the group is in the catalogue"
+        survivors = {node_id, *(each.identity.node_id for each in self._survivors if each.identity)}
+        lost_voters = sum(node not in survivors for node in assignment.voters.values())
+        return not assignment.settled or 2 * lost_voters > len(assignment.voters)
+
+    def _warn_of_lag(self, node_id: int) -> None:
+        if self._may_lag(METADATA_GROUP, node_id):
+            self._warnings.append(
+                "Queues, topics, users and settings that were changed after the survivor last heard from the "
+                "cluster return to their earlier state."
+            )
+        node = self._catalogue.node(node_id)
+        if node is None or node.dead or node.state != "active":
+            self._warnings.append(
+                f"Node {node_id} was out of service, so its data may be old or moved. Prefer another survivor."
+            )
+
+    # The new cluster
+
+    def _fork(self, node_id: int, disk: int, version: int) -> None:
+        catalogue, old = self._catalogue, self._survivors[0].identity
+        node = catalogue.node(node_id) or Node(node_id, f"node-{node_id}", 0, catalogue.log_time_ms)
+        identity = NodeIdentity(node_id, disk, max(node.incarnation, old.starts if old else 0), {node_id: disk})
+        name = identity.cluster_id + RECOVERED_FROM + (old.cluster if old else catalogue.cluster_id)
+        self._identity = replace(identity, cluster=name[:CLUSTER_ID_LENGTH_MAX])
+        catalogue.fork(identity.cluster_id, replace(node, disk=disk), version, SKIPPED_GROUPS)
+
+    def _adopt(self, orphans: dict[int, ReplayedPartition]) -> None:
+        """Create a queue or topic for each partition that has messages but no name."""
+        for group, partition in orphans.items():
+            if not (partition.state.backlog_records() or partition.lost_records):
+                continue
+            name = f"recovered-{group}"
+            while self._catalogue.topic(name) is not None:
+                name += "-new"
+            kind = "queue" if partition.state.is_queue else "topic"
+            settings = {"partitions": 1} | ({"retention_ms": None} if kind == "topic" else {})
+            self._apply(CreateTopic(kind, name, settings, partition.state.log_time_ms))
+            topic = self._catalogue.topic(name)
+            assert topic is not None, "the topic was just created"
+            self._partitions[topic.groups[0]] = partition
+            self._warnings.append(f"A partition that is missing from the catalogue becomes the {kind} {name}.")
+
+    def _apply(self, command: Command) -> None:
+        result = self._catalogue.apply_command(self._catalogue.applied_index + 1, encode_command(command))
+        if result.error is not None:
+            raise result.error
+
+    def _report(self, topic: Topic, unconfirmed: set[int]) -> TopicReport:
+        report = TopicReport(topic.name, topic.kind, len(topic.groups))
+        for number, group in enumerate(topic.groups):
+            partition = self._partitions[group]
+            state = partition.state
+            report.messages += state.backlog_records()
+            report.last_write_ms = max(report.last_write_ms, state.log_time_ms)
+            report.unreadable_messages += partition.lost_records
+            report.aborted_messages += partition.aborted_records
+            if partition.source is None:
+                report.missing_partitions.append(number)
+                continue
+            if group in unconfirmed:
+                report.unconfirmed_partitions.append(number)
+            if partition.source.has_gaps or partition.lost_records or partition.source.log.damage_kind == "lost":
+                report.damaged_partitions.append(number)
+        return report
+
+    def _last_index(self, source: SurvivingLog | None) -> int:
+        return source.log.last_index if source is not None else 1
+
+    def _add_snapshot(self, writer: StoreWriter, group: int, index: int, last_offset: int, state: bytes) -> None:
+        assignment = self._catalogue.assignment(group)
+        assert assignment is not None, "the group is in the catalogue"
+        writer.add_snapshot(group, index, self._term, last_offset, wrap(Membership(assignment.voters), state))
+
+
+async def _copy_batches(
+    writer: StoreWriter, group: int, partition: ReplayedPartition, on_copied: Callable[[int], None]
+) -> None:
+    """Copy the batches that a partition still needs. Raises StorageDamaged if one has become unreadable."""
+    source, live = partition.source, list(partition.state.live_entries())
+    if source is None:
+        return
+    copied: list[Range] = []
+    async for chunk in source.store.entries(source.log):
+        needed = [entry for entry in chunk if is_needed(entry, INDEX_UNKNOWN, live)]
+        await writer.add_entries(group, needed)
+        for entry in needed:
+            extend(copied, entry.base_offset, entry.base_offset + entry.record_count - 1)
+        on_copied(sum(len(entry.payload) for entry in chunk if entry.record_count))
+    if subtract(live, copied):
+        raise StorageDamaged("more messages became unreadable during the copy; nothing was changed: run it again")

@@ -1,0 +1,152 @@
+"""Make replayed states agree with each other. They may have stopped at different times, or have lost entries."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from cluster.catalogue.machine import Catalogue
+from cluster.transactions.commands import CompleteTransaction, EndTransaction, FinishTransaction, SettleOffsets
+from cluster.transactions.table import COMMITTED, COMMITTING
+from node.coordinator.group_coordinator import CoordinatorState
+from node.coordinator.offsets import CommitOffsets, ForgetTopic, encode_command
+from node.delivery.discard_counts import DAMAGED
+from node.delivery.purge import purge
+from node.delivery.subscription import SharedSubscription
+from node.recovery.replay import ReplayedPartition
+from node.state.dead_letter_outbox import Outbox
+from node.state.forward_dedup import ForwardDedupTable
+from node.state.machine import PartitionState
+from node.state.producers import ProducerTable
+from node.state.redrive import Redrive
+from node.structures.ranges import Range, count, normalize, subtract
+from replication.machine.interface import run_steps
+
+ABORT_REASON = "the cluster was recovered"
+
+
+def end_transactions(
+    partitions: Collection[ReplayedPartition], coordinators: Collection[CoordinatorState]
+) -> None:
+    """Commit the transactions that any replica knows to be committed, and abort the others.
+
+    An open one cannot continue, because some of its records or its coordinator may be lost.
+    """
+    committed = set(_committed(partitions, coordinators))
+    for partition in partitions:
+        state = partition.state
+        for producer_id, transaction in list(state.transactions.open.items()):
+            commits = (producer_id, transaction.epoch) in committed
+            if transaction.committed is None and not commits:
+                partition.aborted_records += transaction.published
+            state.transactions.end(
+                state.log_time_ms, producer_id, transaction.epoch, commits, transaction.until_ms
+            )
+        for name, shared in state.shared.items():
+            if shared.new_dead_letters:
+                state.collect_dead_letters(name, state.log_time_ms)
+    for coordinator in coordinators:
+        staged, table = coordinator.transactions.staged, coordinator.transactions.table
+        for producer_id, serial, _ in run_steps(staged.snapshot())[1]:
+            commits = (producer_id, serial) in committed
+            staged.settle(SettleOffsets(producer_id, serial, commits, 0, staged.log_time_ms))
+        for name in list(table.active):
+            if (active := table.get(name)) is not None and not active.is_decided:
+                producer_id, commits = active.producer_id, (active.producer_id, active.serial) in committed
+                if commits and active.number:  # a Kafka producer's
+                    table.apply(CompleteTransaction(name, producer_id, active.epoch, True, 0))
+                else:
+                    table.apply(EndTransaction(name, producer_id, active.serial, commits, ABORT_REASON, 0))
+            if (decided := table.get(name)) is not None:
+                table.apply(FinishTransaction(name, decided.producer_id, decided.serial, 0))
+
+
+def _committed(
+    partitions: Collection[ReplayedPartition], coordinators: Collection[CoordinatorState]
+) -> Iterator[tuple[int, int]]:
+    """Yield the (producer id, serial) of each transaction that is known to be committed."""
+    for partition in partitions:
+        open_ = partition.state.transactions.open
+        yield from ((producer_id, each.epoch) for producer_id, each in open_.items() if each.committed)
+    for coordinator in coordinators:
+        table = coordinator.transactions.table
+        for transaction in filter(None, map(table.get, table.names())):
+            yield from ((each.producer_id, each.epoch) for each in transaction.outcomes if each.committed)
+            if transaction.state in (COMMITTING, COMMITTED):
+                yield transaction.producer_id, transaction.serial
+
+
+def forget_senders(state: PartitionState) -> None:
+    """Forget what detects retries. A sender that lost entries reuses its numbers, for messages that are new."""
+    state.producers = ProducerTable()
+    state.forward_dedup = ForwardDedupTable()
+    state.stream_marks.requests.clear()
+    for subscription in state.topic_subscriptions.values():
+        subscription.redriven.clear()
+
+
+def newest_catalogue_version(state: PartitionState) -> int:
+    """Return the highest catalogue version that a partition refers to."""
+    versions = [state.barrier_version, state.outbox.target.version]
+    for subscription in state.topic_subscriptions.values():
+        versions += [subscription.subscription_id, subscription.outbox.target.version]
+    return max(versions)
+
+
+def discard_unreadable(partition: ReplayedPartition) -> None:
+    """Remove the records that are needed but unreadable, and count them as discarded."""
+    state = partition.state
+    lost = subtract(list(state.live_entries()), partition.readable)
+    if not lost:
+        return
+    partition.lost_records = count(lost)
+    for name, shared in state.shared.items():
+        subscription = state.topic_subscriptions.get(name)
+        outbox = subscription.outbox if subscription is not None else state.outbox
+        _unlock_dead_letters(shared, outbox, lost)
+        for first, last in lost:
+            while first <= last:
+                dropped, first = purge(shared, state.log_time_ms, first, last + 1, leased=True)
+                shared.dropped_now[DAMAGED] += dropped
+    state.redrive = Redrive()
+    state.discards.collect(state.shared, replicated=True)
+    if not state.is_queue:
+        state.compaction.add_gaps(lost)
+        state.transactions.aborted.remove(lost)
+
+
+def _unlock_dead_letters(shared: SharedSubscription, outbox: Outbox, lost: Sequence[Range]) -> None:
+    """Requeue the pending dead letters that are lost, and the records of a redrive, so that a purge finds them."""
+    pending = [each.entry for batch in outbox.routed.unfinished() for each in batch.ranges]
+    pending += outbox.entries()
+    outbox.clear()
+    for entry in pending:
+        kept = subtract([(entry.first, entry.last)], lost)
+        outbox.add([(first, last, entry.reason) for first, last in kept], entry.log_time_ms, entry.error)
+    for first, last in subtract([(0, shared.window.end)], normalize(outbox.ranges())):
+        shared.requeue_dead_letters(first, last)
+
+
+def forget_unknown_topics(coordinator: CoordinatorState, catalogue: Catalogue) -> None:
+    """Remove the offsets of topics that the catalogue lacks, because new topics will get their ids."""
+    for topic_id in coordinator.positions.topics():
+        if catalogue.topic_by_id(topic_id) is None:
+            coordinator.apply_command(0, encode_command(ForgetTopic(topic_id)))
+
+
+def rewind_offsets(
+    coordinator: CoordinatorState, catalogue: Catalogue, partitions: Mapping[int, ReplayedPartition]
+) -> Iterator[tuple[str, str, int, int, int]]:
+    """Move committed offsets back to the end of their partition, so that the group does not skip new messages.
+
+    Yields (group, topic, partition, old offset, new offset).
+    """
+    store = coordinator.positions
+    for name in store.names():
+        for topic in filter(None, map(catalogue.topic_by_id, store.topic_ids(name))):
+            for number, offset in store.positions(name, topic.topic_id):
+                end = partitions[topic.groups[number]].state.next_offset if number < len(topic.groups) else 0
+                if offset > end:
+                    metadata = store.annotation(name, topic.topic_id, number)[1]
+                    annotations = ((-1, metadata),) if store.is_kafka_group(name) else ()
+                    store.store(CommitOffsets(name, topic.topic_id, ((number, end),), 0, annotations=annotations))
+                    yield name, topic.name, number, offset, end

@@ -1,0 +1,142 @@
+"""Rebuild state machines from the readable part of their logs.
+
+Every entry is applied, committed or not: a follower cannot know which of its last entries were acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from cluster.catalogue.machine import Catalogue
+from node.coordinator.group_coordinator import CoordinatorState
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of
+from node.state.machine import PartitionState
+from node.structures.ranges import Range, extend
+from plait.wire.batch import read_header
+from plait.wire.errors import PlaitError
+from replication.machine.interface import Entry, NewerVersion, run_steps
+from replication.raft.envelope import unwrap
+from replication.storage.log import GroupLog
+from replication.storage.salvage import SalvagedStore
+
+
+@dataclass(slots=True)
+class SurvivingLog:
+    """One replica's log. It is replayed by one of the functions below."""
+
+    store: SalvagedStore
+    log: GroupLog
+    node_id: int
+    has_gaps: bool = False
+    """Whether the last replay lacked the snapshot or an entry."""
+    lacks_end: bool = False
+    """Whether it lacked the last entry."""
+
+    def snapshot(self) -> bytes | None:
+        state = self.store.state(self.log)
+        return bytes(unwrap(state)[1]) if state is not None else None
+
+    async def entries(self, restored: bool) -> AsyncIterator[tuple[Entry, bool]]:
+        """Yield each entry with whether to apply it, which is not so if the `restored` snapshot includes it."""
+        applied = self.log.snapshot_index if restored else 0
+        self.has_gaps = False
+        async for chunk in self.store.entries(self.log):
+            for entry in chunk:
+                is_new = entry.index > applied
+                if is_new:
+                    self.has_gaps |= entry.index > applied + 1
+                    applied = entry.index
+                if entry.kind in (KIND_BATCH, KIND_COMMANDS):
+                    yield entry, is_new
+        self.lacks_end = applied < self.log.last_index
+        self.has_gaps |= self.lacks_end
+
+    @contextmanager
+    def applying(self) -> Iterator[None]:
+        """Skip and report an entry that cannot be applied, as when it depends on a lost one."""
+        try:
+            yield
+        except NewerVersion:
+            raise
+        except Exception as error:
+            self.has_gaps = True
+            self.store.problems[f"entries of log {self.log.group} cannot be applied: {type(error).__name__}"] = (
+                None
+            )
+
+
+@dataclass(slots=True)
+class ReplayedPartition:
+    state: PartitionState
+    source: SurvivingLog | None = None
+    """None if no replica survives."""
+    readable: list[Range] = field(default_factory=list)
+    """The offsets of the intact batches."""
+    size_bytes: int = 0
+    """The size of those batches, including any that are no longer needed."""
+    aborted_records: int = 0
+    """Records that recovery aborted, because their transaction's outcome is unknown."""
+    lost_records: int = 0
+    """Records that were still needed but are unreadable."""
+
+
+async def replay_partition(source: SurvivingLog, is_queue: bool) -> ReplayedPartition:
+    """Replay a partition. Its snapshot, if there is one, overrides `is_queue`."""
+    state, snapshot = PartitionState(is_queue), source.snapshot()
+    if snapshot is not None:
+        state.restore(snapshot)
+    replayed = ReplayedPartition(state, source)
+    async for entry, is_new in source.entries(snapshot is not None):
+        if is_new:
+            _skip_to(state, entry.base_offset)
+        with source.applying():
+            if is_new:
+                aborted = _aborted_by_damage(state, entry) if source.has_gaps else 0
+                state.apply(entry)
+                replayed.aborted_records += aborted
+            if entry.record_count:
+                extend(replayed.readable, entry.base_offset, entry.base_offset + entry.record_count - 1)
+                replayed.size_bytes += len(entry.payload)
+    if source.lacks_end and source.log.last_offset >= max(1, state.next_offset):
+        _skip_to(state, source.log.last_offset + 1)
+    return replayed
+
+
+def _skip_to(state: PartitionState, offset: int) -> None:
+    """Account for lost batches below `offset`, so that later records keep their offsets."""
+    if offset > state.next_offset:
+        state.time_index.add(state.next_offset, offset - state.next_offset, 0, state.log_time_ms, 0)
+        state.next_offset = offset
+
+
+def _aborted_by_damage(state: PartitionState, entry: Entry) -> int:
+    """Count the records of a batch whose transaction began in a lost entry. Applying it aborts them."""
+    if entry.kind != KIND_BATCH:
+        return 0
+    header = read_header(batch_of(entry.payload))
+    return header.count if header.is_transactional and header.producer_id not in state.transactions.open else 0
+
+
+async def replay_coordinator(source: SurvivingLog | None) -> CoordinatorState:
+    state = CoordinatorState(lambda members: None)
+    if source is not None:
+        if (snapshot := source.snapshot()) is not None:
+            run_steps(state.restore(snapshot))()
+        async for entry, is_new in source.entries(snapshot is not None):
+            if is_new:
+                with source.applying(), suppress(PlaitError):
+                    state.apply_command(entry.index, bytes(entry.payload))
+    return state
+
+
+async def replay_catalogue(source: SurvivingLog, *, stop_at_gap: bool) -> Catalogue:
+    catalogue = Catalogue()
+    if (snapshot := source.snapshot()) is not None:
+        catalogue.restore(snapshot)
+    async for entry, is_new in source.entries(snapshot is not None):
+        if is_new and not (stop_at_gap and source.has_gaps):
+            with source.applying():
+                catalogue.apply_command(entry.index, entry.payload)
+    return catalogue

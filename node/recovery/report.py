@@ -1,0 +1,47 @@
+"""What a recovery keeps and what it may lose. `plait recover --json` prints these fields."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class TopicReport:
+    name: str
+    kind: str
+    partitions: int
+    messages: int = 0
+    """The backlog of a queue, or the retained messages of a topic."""
+    last_write_ms: int = 0
+    """The time of the newest surviving entry, or 0."""
+    missing_partitions: list[int] = field(default_factory=list)
+    """Partitions without a surviving replica. They start empty."""
+    unconfirmed_partitions: list[int] = field(default_factory=list)
+    """Partitions for which the lost nodes could acknowledge writes on their own."""
+    damaged_partitions: list[int] = field(default_factory=list)
+    """Partitions that lost log entries, which may have been acks as well as messages."""
+    unreadable_messages: int = 0
+    aborted_messages: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class RewoundOffset:
+    group: str
+    topic: str
+    partition: int
+    committed: int
+    end: int
+
+
+@dataclass(slots=True)
+class Report:
+    node_id: int
+    cluster_id: str
+    """The id of the new cluster."""
+    removed_nodes: list[int]
+    damage: list[str]
+    warnings: list[str]
+    topics: list[TopicReport]
+    rewound_offsets: list[RewoundOffset]
+    size_bytes: int
+    """An upper estimate of the messages to copy."""

@@ -1,0 +1,147 @@
+"""`plait recover`: show what a recovery may lose, ask for confirmation and report the result."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, redirect_stdout
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from cyclopts import Parameter
+
+from plait.cli.common.options import Flag
+from plait.cli.common.output import Progress, print_json, print_line, print_table
+from plait.cli.common.session import confirm
+from plait.config import exit_codes
+from plait.config.platforms import unsupported_platform
+
+if TYPE_CHECKING:
+    from plait.recover import Outcome, Report, TopicReport
+
+DAMAGE_LINES_MAX = 20
+"""Damage listed before the rest is summarized. --json lists all."""
+
+
+def recover(
+    *,
+    data: Annotated[Path, Parameter(env_var="PLAIT_DATA", metavar="DIR")],
+    merge: Annotated[list[Path] | None, Parameter(negative="", metavar="DIR")] = None,
+    dry_run: Flag = False,
+    yes: Annotated[bool, Parameter(name=["--yes", "-y"], negative="")] = False,
+    json: Flag = False,
+) -> int:
+    """Recover a data directory.
+
+    Parameters
+    ----------
+    data
+        Data directory of the stopped node.
+    merge
+        Data directory of another survivor, to take newer or missing partitions from. It is only read. Repeatable.
+    dry_run
+        Show what may be lost, and change nothing.
+    yes
+        Skip the confirmation prompt.
+    json
+        Print JSON.
+    """
+    if problem := unsupported_platform():
+        exit_codes.print_error(problem)
+        return exit_codes.FAILED
+    import plait.recover
+
+    refusal: int | None = None
+
+    def show_and_confirm(report: Report) -> bool:
+        nonlocal refusal
+        asks = not (yes or dry_run)
+        if asks or not json:
+            with redirect_stdout(sys.stderr if json else sys.stdout):
+                _print_report(report)
+                sys.stdout.flush()
+        refusal = confirm(f"Accept these losses and recover {data}?") if asks else None
+        return refusal is None
+
+    try:
+        outcome = plait.recover.recover(data, merge or [], dry_run, show_and_confirm, _progress)
+    except plait.recover.RecoveryFailed as error:
+        exit_codes.print_error(str(error))
+        return exit_codes.FAILED
+    if refusal is not None:
+        return refusal
+    if json:
+        fields = asdict(outcome.report) if outcome.report is not None else {}
+        if outcome.archive is None:
+            del fields["cluster_id"]  # each run draws another
+        print_json({"needed": outcome.needed, "old_files": outcome.archive, **fields})
+    else:
+        _print_outcome(data, outcome)
+    return exit_codes.DONE
+
+
+@contextmanager
+def _progress(size_bytes: int) -> Iterator[Callable[[int], None]]:
+    with Progress("Copying messages", size_bytes, "bytes") as bar:
+        yield bar.advance
+
+
+def _print_report(report: Report) -> None:
+    print_line(f"Node {report.node_id} becomes the only node of a new cluster.")
+    if report.removed_nodes:
+        print_line(f"Removed for good: node {_numbers(report.removed_nodes)}. Make sure that they are stopped.")
+    for line in report.damage[:DAMAGE_LINES_MAX]:
+        print_line(f"Damage: {line}")
+    if len(report.damage) > DAMAGE_LINES_MAX:
+        print_line(f"Damage: {len(report.damage) - DAMAGE_LINES_MAX:,} more; --json lists all")
+    print()
+    rows = [
+        {
+            **asdict(topic),
+            "last_write": _time(topic.last_write_ms),
+            "may_be_lost": "; ".join(_losses(topic)) or None,
+        }
+        for topic in report.topics
+    ]
+    print_table(rows, ["name", "kind", "partitions", "messages", "last_write", "may_be_lost"])
+    print()
+    if report.rewound_offsets:
+        rows = [asdict(each) for each in report.rewound_offsets]
+        print_table(rows, list(rows[0]), "These committed offsets move back to the end of their partition:")
+        print()
+    for warning in report.warnings:
+        print_line(warning)
+
+
+def _losses(topic: TopicReport) -> Iterator[str]:
+    if topic.missing_partitions:
+        yield f"ALL of partition {_numbers(topic.missing_partitions)} (no replica here)"
+    if topic.unreadable_messages:
+        yield f"unreadable messages: {topic.unreadable_messages:,}"
+    if topic.aborted_messages:
+        yield f"messages of undecided transactions: {topic.aborted_messages:,}"
+    if topic.damaged_partitions and not topic.unreadable_messages:
+        yield f"acks or writes in damaged partition {_numbers(topic.damaged_partitions)}"
+    if topic.unconfirmed_partitions:
+        yield "later writes"
+
+
+def _print_outcome(data: Path, outcome: Outcome) -> None:
+    if not outcome.needed:
+        print_line(f"{data} is an undamaged one-node cluster. Nothing was changed.")
+    elif outcome.archive is None:
+        print_line("Dry run: nothing was changed.")
+    else:
+        print_line(f"{'Recovered' if outcome.report else 'Finished the interrupted recovery of'} {data}.")
+        print_line(f"The old files are in {outcome.archive}. Delete them when you no longer need them.")
+        print_line("Start this node without --initial and --join. Add nodes with empty directories and --join.")
+
+
+def _numbers(numbers: Sequence[int]) -> str:
+    return ", ".join(map(str, numbers))
+
+
+def _time(time_ms: int) -> str | None:
+    return f"{datetime.fromtimestamp(time_ms / 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}" if time_ms else None

@@ -1,0 +1,186 @@
+"""Offline recovery of a data directory: lock it, write the new files beside the old ones, and exchange them.
+
+    write recovery.tmp/ ─> create the marker ─> move each old file to before-recovery-N/, and the new one in
+
+Until the marker exists, the old files are untouched. While it exists, the broker refuses to start, and another run
+finishes the exchange.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from plait.config import exit_codes
+from plait.serve import use_server_packages
+from plait.wire.errors import PlaitError
+
+if TYPE_CHECKING:
+    from node.recovery.report import Report as Report
+    from node.recovery.report import TopicReport as TopicReport
+    from replication.runtime.real import RealDisk
+
+STAGING = "recovery.tmp"
+ARCHIVE = "before-recovery-{}"
+EXCHANGED = ("node.a", "node.b", "manifest", "life", "wal", "snapshots", "segments")
+SPARE_BYTES = 64 << 20
+"""Free space required in addition to the messages, for snapshots and the first WAL files."""
+
+
+class RecoveryFailed(Exception):
+    """The directory cannot be recovered. The message is for the operator."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    report: Report | None = None
+    """None if this run found an interrupted recovery."""
+    needed: bool = True
+    """False for an undamaged one-node cluster."""
+    archive: Path | None = None
+    """The directory with the old files, or None if nothing was changed."""
+
+
+Progress = Callable[[int], AbstractContextManager[Callable[[int], None]]]
+"""Takes the bytes to copy, and provides a function to call with each number of bytes copied."""
+
+
+def recover(
+    data: Path, merged: Sequence[Path], dry_run: bool, confirm: Callable[[Report], bool], progress: Progress
+) -> Outcome:
+    """Plan a recovery, pass the plan to `confirm`, and carry it out if that agrees. Raises RecoveryFailed."""
+    use_server_packages()
+    from replication.machine.interface import NewerVersion
+    from replication.storage.damage import StorageFailed
+
+    try:
+        with ExitStack() as locks:
+            disk, *_ = [_lock(folder, locks) for folder in (data, *merged)]
+            if (archive := _interrupted(data)) is not None:
+                if dry_run:
+                    raise RecoveryFailed(f"a recovery of {data} was interrupted; finish it without --dry-run")
+                _exchange(disk, archive)
+                return Outcome(archive=data / archive)
+            return trio.run(_recover, disk, [data, *merged], dry_run, confirm, progress)
+    except (OSError, PlaitError, StorageFailed, NewerVersion, BaseExceptionGroup) as error:
+        cause = next(exit_codes.leaf_exceptions(error))
+        if isinstance(cause, OSError | PlaitError | StorageFailed | NewerVersion):
+            raise RecoveryFailed(f"cannot recover {data}: {cause}") from None
+        raise cause from None
+
+
+def _lock(folder: Path, locks: ExitStack) -> RealDisk:
+    from replication.runtime.real import RealDisk
+    from replication.storage.store import LOCK
+
+    present = [folder / name for name in (*EXCHANGED, STAGING) if (folder / name).exists()]
+    if not present:
+        raise RecoveryFailed(f"{folder} is not a Plait data directory; pass the --data of `plait serve`")
+    disk = RealDisk(str(folder))
+    try:
+        disk.lock(LOCK)
+    except BlockingIOError:
+        raise RecoveryFailed(f"{folder} is in use or was given twice; stop its broker first") from None
+    locks.callback(disk.unlock, LOCK)
+    return disk
+
+
+async def _recover(
+    disk: RealDisk, folders: Sequence[Path], dry_run: bool, confirm: Callable[[Report], bool], progress: Progress
+) -> Outcome:
+    from node.recovery.rebuild import Recovery, Survivor
+    from replication.runtime.real import real_environment
+
+    data = folders[0]
+    async with trio.open_nursery() as nursery:
+        environments = [real_environment(str(folder), nursery) for folder in folders]
+        survivors = [Survivor.read(environment) for environment in environments]
+        recovery = Recovery(survivors)
+        report = await recovery.plan(environments[0])
+        outcome = Outcome(report, needed=bool(report.removed_nodes or report.damage or report.warnings))
+        if outcome.needed and not dry_run:
+            _check_writable(disk, report.size_bytes + SPARE_BYTES)
+        if outcome.needed and confirm(report) and not dry_run:
+            shutil.rmtree(data / STAGING, ignore_errors=True)
+            try:
+                with progress(report.size_bytes) as on_copied:
+                    await recovery.write(real_environment(str(data / STAGING), nursery), on_copied)
+            except BaseException:
+                shutil.rmtree(data / STAGING, ignore_errors=True)
+                raise
+            archive = _commit(disk)
+            _exchange(disk, archive)
+            outcome = Outcome(report, archive=data / archive)
+        for survivor in survivors:
+            await survivor.store.close()
+        nursery.cancel_scope.cancel()
+    return outcome
+
+
+def _check_writable(disk: RealDisk, needed_bytes: int) -> None:
+    root = Path(disk.root)
+    owner = next(root / name for name in (*EXCHANGED[::-1], "") if (root / name).exists()).stat().st_uid
+    if os.geteuid() == 0 and owner != 0:
+        raise RecoveryFailed(f"the broker could not open files that root creates; run this as user {owner}")
+    left_over = sum(file.stat().st_size for file in (root / STAGING).rglob("*"))
+    if (free_bytes := disk.free_bytes() + left_over) < needed_bytes:
+        raise RecoveryFailed(
+            f"the recovery needs {needed_bytes:,} free bytes in {root}, but there are {free_bytes:,}; "
+            "free some space, or copy the directory to a larger disk"
+        )
+
+
+def _commit(disk: RealDisk) -> str:
+    """Create the marker, which names a new directory for the old files. Return that name."""
+    from replication.storage.preflight import RECOVERY_MARKER
+
+    archive = next(name for name in map(ARCHIVE.format, count(1)) if not Path(disk.root, name).exists())
+    marker = f"{STAGING}/{RECOVERY_MARKER}"
+    file = disk.create(marker)
+    try:
+        file.pwrite([archive.encode()], 0)
+        file.sync()
+    finally:
+        file.close()
+    disk.sync_folder(STAGING)
+    disk.sync_folder("")
+    disk.rename(marker, RECOVERY_MARKER)
+    return archive
+
+
+def _interrupted(data: Path) -> str | None:
+    """Return the directory for the old files if an exchange has begun."""
+    from replication.storage.preflight import RECOVERY_MARKER
+
+    marker = data / RECOVERY_MARKER
+    return marker.read_text() if marker.exists() else None
+
+
+def _exchange(disk: RealDisk, archive: str) -> None:
+    """Replace the old files with the new ones. This can be repeated after a crash at any point."""
+    from replication.storage.preflight import RECOVERY_MARKER
+
+    root = Path(disk.root)
+    disk.make_folder(archive)
+    disk.sync_folder("")
+    for name in EXCHANGED:
+        if not (root / STAGING / name).exists():
+            continue
+        if (root / name).exists():
+            disk.rename(name, f"{archive}/{name}")
+            disk.sync_folder(archive)
+            disk.sync_folder("")
+        disk.rename(f"{STAGING}/{name}", name)
+        disk.sync_folder("")
+        disk.sync_folder(STAGING)
+    shutil.rmtree(root / STAGING, ignore_errors=True)
+    disk.unlink(RECOVERY_MARKER)
+    disk.sync_folder("")

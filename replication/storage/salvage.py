@@ -1,0 +1,153 @@
+"""Read every intact entry of a data directory without changing it, even if `Store.open` would refuse it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from functools import partial
+
+from replication.machine.interface import Entry
+from replication.runtime.environment import Disk, Environment, File
+from replication.storage import segments, wal
+from replication.storage.damage import DirectoryIncomplete
+from replication.storage.log import GroupLog
+from replication.storage.preflight import check_directory
+from replication.storage.rebuild import LogBuilder
+from replication.storage.recovery import DAMAGED_SUFFIX, RELINK_SUFFIX, RecoveredFiles, file_numbers, read_disk
+from replication.storage.segment_files import SegmentFiles
+from replication.storage.segment_reader import READ_BYTES_MAX, CorruptEntries
+from replication.storage.settings import StorageSettings
+from replication.storage.snapshot_install import InstallCoordinator
+from replication.storage.snapshots import SnapshotFiles
+from replication.storage.wal import Wal
+
+
+class _UnchangedDisk:
+    """A disk that ignores the cleanup of crash recovery, and shows files under the names it would give them."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self.hidden: set[str] = set()
+
+    def open(self, name: str) -> File:
+        try:
+            return self._disk.open(name)
+        except FileNotFoundError:
+            return self._disk.open(name + RELINK_SUFFIX)
+
+    def list(self, folder: str) -> list[str]:
+        names = (name.removesuffix(RELINK_SUFFIX) for name in self._disk.list(folder))
+        return [name for name in names if f"{folder}/{name}" not in self.hidden]
+
+    def create(self, name: str, size_bytes: int = 0) -> File:
+        raise PermissionError(f"{name} cannot be created: the directory is open for reading only")
+
+    def free_bytes(self) -> int:
+        return self._disk.free_bytes()
+
+    def _ignore(self, *_: str, **__: str) -> None:
+        pass
+
+    make_folder = rename = unlink = sync_folder = lock = unlock = _ignore
+
+
+class SalvagedStore:
+    """The readable part of a data directory. The caller holds the directory's lock."""
+
+    def __init__(self, environment: Environment) -> None:
+        """Read the directory (blocking). Raises OSError, or StorageFailed for a newer format."""
+        self.problems: dict[str, None] = {}
+        """The damage found so far. Reading entries may find more."""
+        self._disk = _UnchangedDisk(environment.disk)
+        environment, settings = replace(environment, disk=self._disk), StorageSettings()
+        recovered = self._read(environment)
+        # GroupLog needs a WAL writer. This one is never started.
+        writer = Wal(environment, settings, recovered.next_header, lambda _: None, lambda: False, self.close)
+        installs = InstallCoordinator(environment, settings, self._segments, writer)
+        new_log = partial(
+            GroupLog,
+            wal=writer,
+            segments=self._segments,
+            snapshots=self._snapshots,
+            installs=installs,
+            touch=lambda number, log: None,
+        )
+        builder = LogBuilder(recovered, self._snapshots, self._segments, new_log)
+        builder.build()
+        self.logs = builder.logs
+        damages = [damage for log in self.logs.values() for damage in log.damages]
+        damages += [damage for _, damage in recovered.lost_segments]
+        for damage in filter(None, [builder.unattributed_loss, *damages]):
+            self.problems[f"{damage.file}: {damage.reason}"] = None
+
+    def _read(self, environment: Environment) -> RecoveredFiles:
+        disk = self._disk
+        try:
+            manifest = check_directory(disk)
+        except DirectoryIncomplete as error:
+            self._note(error)
+            manifest = None
+        present = {
+            number
+            for suffix in (".seg", ".seg" + DAMAGED_SUFFIX)
+            for number in file_numbers(disk, segments.FOLDER, suffix)
+        }
+        for number in manifest.segments if manifest else ():
+            if number not in present:
+                self.problems[f"{segments.file_name(number)} is missing"] = None
+        while True:
+            self._segments, self._snapshots = SegmentFiles(environment), SnapshotFiles(environment)
+            try:
+                return read_disk(
+                    disk, self._snapshots, self._segments, manifest and manifest._replace(segments=[])
+                )
+            except DirectoryIncomplete as error:
+                self._note(error)
+                if manifest is None:  # the newest WAL file has no readable header
+                    disk.hidden.add(error.file)
+                manifest = None
+
+    def _note(self, error: DirectoryIncomplete) -> None:
+        uncounted = ", so the newest writes are lost and cannot be counted" * error.file.startswith(wal.FOLDER)
+        self.problems[f"{error.file} {error.problem}{uncounted}"] = None
+
+    def state(self, log: GroupLog) -> bytes | None:
+        """Return a log's snapshot, or None if it has none or that is unreadable (blocking)."""
+        row = log.snapshot_row
+        if row is None or not row.has_state:
+            return None
+        state = self._snapshots.read_state(row)
+        if not state:
+            damage = log.snapshot_damage()
+            self.problems[f"{damage.file}: {damage.reason}"] = None
+        return state or None
+
+    async def entries(self, log: GroupLog) -> AsyncIterator[list[Entry]]:
+        """Yield chunks of a log's intact entries, with ascending indexes and offsets. There may be gaps."""
+        index = offset = 0
+        async for chunk in self._chunks(log):
+            kept = []
+            for entry in chunk:  # a lost truncation record can leave entries that later ones replaced
+                if entry.index > index and (not entry.record_count or entry.base_offset >= offset):
+                    kept.append(entry)
+                    index = entry.index
+                    offset = entry.base_offset + entry.record_count if entry.record_count else offset
+            yield kept
+
+    async def _chunks(self, log: GroupLog) -> AsyncIterator[Sequence[Entry]]:
+        for extent in log.extents.all:
+            index = extent.first
+            while index <= extent.last:
+                try:
+                    entries = await self._segments.read_index(extent.part, index, READ_BYTES_MAX)
+                except CorruptEntries as error:
+                    self.problems[f"{segments.file_name(extent.part.number)}: {error.reason}"] = None
+                    index = max(index, error.last_index) + 1
+                    continue
+                yield [entry for entry in entries if entry.index <= extent.last]
+                index = (entries[-1].index if entries else extent.last) + 1
+        for chunk in log.tail.chunks:
+            yield chunk.entries
+
+    async def close(self) -> None:
+        await self._segments.close()

@@ -1,0 +1,98 @@
+"""The lost-quorum runbook of docs/operations/disaster-recovery.md, with real processes."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from itertools import islice
+
+import pytest
+
+from plait import NotFound
+from tests.compat.processes import CURRENT, TIMEOUT_S, Broker, extract_release, wait_until
+from tests.compat.scenario import client_of, read, take
+from tests.compat.three_nodes import three_nodes
+
+VALUES = [b"%d" % number for number in range(6)]
+
+
+def recover(folder, *flags):
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with CURRENT.spawn("plait", "recover", "--data", folder / "data", *flags, **pipes) as process:
+        output, errors = process.communicate(timeout=TIMEOUT_S)
+    return process.returncode, output + errors
+
+
+def replicated(client, name: str) -> bool:
+    """Return whether three voters have all of a partition's entries."""
+    (partition,) = client.describe(name).details["partitions_detail"]
+    return PLACEHOLDER
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("release", [False, True], ids=["current", "release"])
+def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_path, release):
+    version = extract_release(tmp_path) if release else CURRENT
+    folder = tmp_path / "node-2"
+    with three_nodes(version, tmp_path) as (first, survivor, third):
+        addresses = survivor.ready()
+        first.ready(), third.ready()
+        third.stop()  # from here on, every acknowledged write is on the survivor
+        with client_of(survivor.address) as client:
+            jobs, events = client.queue("jobs", lease_ms=600_000), client.topic("events")
+            jobs.publish_many(VALUES)
+            events.publish_many(VALUES)
+            assert take(jobs.consume(), 2) == VALUES[:2]
+            with events.subscribe("audit", from_="beginning") as subscription:
+                assert len(list(islice(subscription, 3))) == 3
+                subscription.commit()
+            with client.transaction("committed") as transaction:
+                transaction.publish(events, b"committed")
+            reader = events.read(from_="beginning").__enter__()
+            assert next(reader).value == VALUES[0]
+            held = jobs.consume().__enter__()
+            assert next(held).value == VALUES[2]
+            first.__exit__()
+
+            code, output = recover(folder, "--yes")
+            assert code == 1 and "is in use" in output
+            survivor.__exit__()
+            code, output = recover(folder)
+            assert code == 2 and "pass --yes" in output and "later writes" in output
+            code, output = recover(folder, "--dry-run", "--json")
+            plan = json.loads(output)
+            assert (plan["removed_nodes"], plan["old_files"]) == ([1, 3], None)
+            assert {each["name"]: each["messages"] for each in plan["topics"]} == {"jobs": 4, "events": 7}
+            assert recover(folder, "--yes")[0] == 0
+
+            secret = {"cluster_secret": "compatibility-test"}
+            with Broker(
+                CURRENT, folder, native=addresses["native"], peer=addresses["peer"], **secret
+            ) as recovered:
+                assert recovered.ready()["cluster_id"] != addresses["cluster_id"]
+                jobs.publish(b"after")  # the client reconnects
+                assert {next(held).value for _ in range(2)} <= {*VALUES[2:], b"after"}
+                with pytest.raises(NotFound, match="open a new reader"):
+                    list(islice(reader, 100))
+                held.__exit__(None, None, None)
+
+                for old in (first, third):
+                    old.start(version)
+                for number, old in ((1, first), (3, third)):
+                    old.wait()
+                    assert "replaced with `plait recover`" in (tmp_path / f"node-{number}" / "log").read_text()
+
+                join = {"join": addresses["peer"], **secret}
+                with (
+                    Broker(CURRENT, tmp_path / "node-4", peer=f"127.0.0.1:{free_port()}", **join) as fourth,
+                    Broker(CURRENT, tmp_path / "node-5", peer=f"127.0.0.1:{free_port()}", **join) as fifth,
+                ):
+                    fourth.ready(), fifth.ready()
+                    wait_until(lambda: is_replicated(client), "three replicas of every group")
+                    assert recovered.logged_errors() == []
+                    recovered.__exit__()
+                    with client_of(fourth.address) as other:
+                        assert read(other.topic("events")) == [*VALUES, b"committed"]
+                        assert sorted(take(other.queue("jobs").consume(), 5)) == [*VALUES[2:], b"after"]
+                        with other.topic("events").subscribe("audit") as subscription:
+                            assert next(subscription).offset == 3
