@@ -87,6 +87,7 @@ class Broker:
         self._log_file = folder / "log"
         defaults = dict.fromkeys(("native", "peer", "http"), "127.0.0.1:0") | {"log_format": "json"}
         values = defaults | {"data": folder / "data", "ready_file": self._ready_file} | settings
+        self.settings = values
         self._flags = [f"--{name.replace('_', '-')}={value}" for name, value in values.items()]
         self.start(version)
 
@@ -105,6 +106,10 @@ class Broker:
     def stop(self) -> None:
         self._process.terminate()
         assert self._process.wait(TIMEOUT_S) == 0, self._log_file.read_text()
+
+    def wait(self) -> int:
+        """Wait for the process to exit by itself, and return its exit code."""
+        return self._process.wait(TIMEOUT_S)
 
     def ready(self) -> dict:
         """Wait for the ready file and return its contents."""

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.compat import scenario
 from tests.compat.processes import CURRENT, Broker
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, unpack_data
 
 
+@pytest.mark.verify
 def test_recovery_keeps_all_state_and_aborts_the_open_transaction(tmp_path):
     data = unpack_data(tmp_path) / "data"
     for name in ("node.a", "node.b"):

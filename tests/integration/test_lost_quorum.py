@@ -12,6 +12,7 @@ from plait import NotFound
 from tests.compat.processes import CURRENT, TIMEOUT_S, Broker, extract_release, wait_until
 from tests.compat.scenario import client_of, read, take
 from tests.compat.three_nodes import three_nodes
+from tests.integration.clusters import free_port
 
 VALUES = [b"%d" % number for number in range(6)]
 
@@ -23,10 +24,11 @@ def recover(folder, *flags):
     return process.returncode, output + errors
 
 
-def replicated(client, name: str) -> bool:
-    """Return whether three voters have all of a partition's entries."""
-    (partition,) = client.describe(name).details["partitions_detail"]
-    return PLACEHOLDER
+def is_replicated(client) -> bool:
+    partitions = [
+        each for name in ("jobs", "events") for each in client.describe(name).details["partitions_detail"]
+    ]
+    return all(len(each["replicas"]) == 3 for each in partitions)
 
 
 @pytest.mark.verify
@@ -35,7 +37,7 @@ def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_
     version = extract_release(tmp_path) if release else CURRENT
     folder = tmp_path / "node-2"
     with three_nodes(version, tmp_path) as (first, survivor, third):
-        addresses = survivor.ready()
+        addresses = survivor.ready() | {"peer": survivor.settings["peer"]}
         first.ready(), third.ready()
         third.stop()  # from here on, every acknowledged write is on the survivor
         with client_of(survivor.address) as client:
@@ -88,9 +90,10 @@ def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_
                     Broker(CURRENT, tmp_path / "node-5", peer=f"127.0.0.1:{free_port()}", **join) as fifth,
                 ):
                     fourth.ready(), fifth.ready()
-                    wait_until(lambda: is_replicated(client), "three replicas of every group")
+                    wait_until(lambda: is_replicated(client), "three replicas")
                     assert recovered.logged_errors() == []
-                    recovered.__exit__()
+                    CURRENT.run("plait", "node", "remove", "2", "--server", fourth.address)
+                    assert recovered.wait() == 0
                     with client_of(fourth.address) as other:
                         assert read(other.topic("events")) == [*VALUES, b"committed"]
                         assert sorted(take(other.queue("jobs").consume(), 5)) == [*VALUES[2:], b"after"]

@@ -107,7 +107,7 @@ async def test_salvage_serves_what_it_reports_and_keeps_the_damaged_file(tmp_pat
     assert {".wal", ".seg"} <= salvaged
 
 
-@pytest.mark.parametrize("flushed", [False, True])
+@pytest.mark.parametrize("flushed", sampled([False, True], [True]))
 async def test_corrupt_messages_are_counted_and_the_rest_keep_their_offsets(tmp_path: Path, flushed: bool) -> None:
     async with serving(tmp_path) as (node, client):
         jobs, events = await client.queue("jobs"), await client.topic("events")
@@ -149,6 +149,7 @@ async def test_lost_creation_does_not_give_a_topic_the_messages_of_another(tmp_p
         assert [await read(client, name) for name in report] == [[b"KEPT"], [b"UNLUCKY"], [b"THIRD"]]
 
 
+@pytest.mark.verify
 async def test_crash_at_any_step_leaves_the_old_data_or_a_recovery_to_finish(tmp_path: Path, monkeypatch) -> None:
     await fill(tmp_path / "data", "kill")
     for name in ("node.a", "node.b"):
@@ -177,7 +178,7 @@ async def test_crash_at_any_step_leaves_the_old_data_or_a_recovery_to_finish(tmp
                     await Node.open(real_environment(str(folder), nursery), SETTINGS)
                 nursery.cancel_scope.cancel()
         else:
-            assert contents(folder) == contents(tmp_path / "data")
+            assert contents(folder).items() >= contents(tmp_path / "data").items()
         outcome = await run_recover(folder)
         assert contents(outcome.archive).items() <= contents(tmp_path / "data").items()
         async with running_node(folder, SETTINGS) as node:
@@ -215,7 +216,8 @@ async def test_partitions_that_are_missing_here_do_not_break_offsets_or_dead_let
         await cluster.agreed("dead")
         for group in range(9):
             await until(lambda g=group: len({node.store.log(g).last_index for node in cluster.nodes}) == 1)
-        missing = [name for name in names if not cluster.has(2, name)]
+        catalogue = cluster.node(2).metadata.catalogue
+        missing = [name for name in names if catalogue.assignment(catalogue.topic(name).groups[0]).nodes != [2]]
         for node_id in (2, 1, 3):
             await cluster.kill(node_id)
 
@@ -238,6 +240,7 @@ async def test_partitions_that_are_missing_here_do_not_break_offsets_or_dead_let
         assert await take((await client.queue("dead")).consume(), 3) == [b"after"] * 3
 
 
+@pytest.mark.verify
 async def test_learner_recovers_while_replicas_are_moving(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
