@@ -60,7 +60,7 @@ class SurvivingLog:
             yield
         except NewerVersion:
             raise
-        except Exception as error:
+        except Exception as error:  # state machines assert what a complete log guarantees
             self.has_gaps = True
             self.store.problems[f"entries of log {self.log.group} cannot be applied: {type(error).__name__}"] = (
                 None

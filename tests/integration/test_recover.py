@@ -56,7 +56,8 @@ async def take(consumer, number: int) -> list[bytes]:
             values.append(message.value)
             await message.ack()
             if len(values) == number:
-                return values
+                break
+    return values
 
 
 async def read(client, name: str) -> list[bytes]:
@@ -158,10 +159,9 @@ async def test_crash_at_any_step_leaves_the_old_data_or_a_recovery_to_finish(tmp
     for step in count():
         folder, calls = shutil.copytree(tmp_path / "data", tmp_path / str(step)), count()
 
-        def failing(disk, source, target, calls=calls, step=step, folder=folder):
-            if (disk.root == str(folder) or source.endswith(".tmp")) and "spare" not in source:
-                if next(calls) == step:
-                    raise OSError("the power failed")
+        def failing(disk, source, target, calls=calls, step=step):
+            if "spare" not in source and next(calls) == step:
+                raise OSError("the power failed")
             rename(disk, source, target)
 
         with monkeypatch.context() as patch:
