@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import cbor2
 
@@ -25,6 +25,9 @@ class Bindings:
 
     def __len__(self) -> int:
         return len(self._by_key)
+
+    def __iter__(self) -> Iterator[Binding]:
+        return iter(self._by_key.values())
 
     def all(self, host: str) -> list[Binding]:
         return [each for each in self._by_key.values() if each.host == host]

@@ -88,6 +88,10 @@ class Exchanges:
             )
         return found
 
+    def declared(self) -> list[Exchange]:
+        """Return the exchanges of all virtual hosts, except the built-in ones."""
+        return list(self._declared.values())
+
     def all(self, host: str) -> list[Exchange]:
         """Return the exchanges of an existing virtual host, sorted by name."""
         own = [each for each in self._declared.values() if each.host == host]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from gateways.native import browse, exchanges, partition_transfer, permissions, receive, transactions
+from gateways.native import backup, browse, exchanges, partition_transfer, permissions, receive, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.auth import USER_HANDLERS, login_handlers
 from gateways.native.fetch import Fetch
@@ -295,6 +295,7 @@ def _assignment_encoder(correlation: int) -> Callable[[GroupAssignment], list[Bu
 HANDLERS: dict[int, Handler] = {
     **login_handlers(hello),
     **USER_HANDLERS,
+    **backup.HANDLERS,
     messages.PING: ping,
     messages.CREATE: create,
     messages.DESCRIBE: describe,

@@ -20,6 +20,7 @@ from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
 from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker
 from plait.wire import Buffer, messages
+from plait.wire.backup import RestoreEntry
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.exchanges import PublishToExchange
 from plait.wire.frames import FrameReader
@@ -28,7 +29,7 @@ from plait.wire.users import AUTHENTICATE
 from replication.runtime.actor import Promise
 
 T = TypeVar("T")
-_PAYLOAD_KINDS = frozenset((messages.PUBLISH, PublishToExchange.KIND, IMPORT_PAGE))
+_PAYLOAD_KINDS = frozenset((messages.PUBLISH, PublishToExchange.KIND, IMPORT_PAGE, RestoreEntry.KIND))
 Handler = Callable[["Session", Any, memoryview], None]
 
 

@@ -11,6 +11,7 @@ from node.broker.access.permissions import PermissionAdmin
 from node.broker.access.session import BrokerSession
 from node.broker.admin import TopicAdmin
 from node.broker.auth import Authenticator
+from node.broker.backup import BackupEntries
 from node.broker.classic_groups import ClassicGroupService
 from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer import Attachments
@@ -99,6 +100,7 @@ class Broker:
         )
         self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
         self.keys = KeyService(metadata, tasks, clock, self.admin, visibility)
+        self.backup = BackupEntries(metadata, resolver, rpc, tasks, clock, self.keys)
         self.auth = Authenticator(metadata, tasks, clock)
         self.users = UserAdmin(metadata, tasks, clock)
         self.cluster = ClusterAdmin(metadata, tasks, status)

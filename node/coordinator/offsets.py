@@ -362,6 +362,9 @@ class OffsetStore:
         """Return whether a Kafka client has committed offsets under this name."""
         return subscription in self._kafka
 
+    def expires(self, subscription: str) -> bool:
+        return subscription in self._kafka and self._kafka[subscription].expires
+
     def has(self, subscription: str) -> bool:
         return subscription in self._topics
 

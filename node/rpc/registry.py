@@ -3,6 +3,7 @@
 from typing import Any
 
 from node.rpc import (
+    backup,
     browse,
     classic_groups,
     dedup,
@@ -32,6 +33,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     partition.ReleaseLeasesRpc,
     groups.CommitOffsetsRpc,
     groups.FetchOffsetsRpc,
+    backup.ListOffsetsRpc,
     groups.JoinGroupRpc,
     groups.HeartbeatRpc,
     groups.LeaveGroupRpc,

@@ -73,6 +73,18 @@ def build() -> App:
         "Turns the data directory of a stopped node into a new one-node cluster that other nodes can join. Shows "
         "what may be lost and asks for confirmation first. The old files are kept.",
     )
+    app.command(
+        "plait.cli.commands.backup:backup",
+        name="backup",
+        help="Copy a running cluster to a directory.\n\n"
+        "Copies definitions, users, messages and offsets of all namespaces. Needs an administrator.",
+    )
+    app.command(
+        "plait.cli.commands.backup:restore",
+        name="restore",
+        help="Load a backup into an empty cluster.\n\n"
+        "Verifies the backup before it writes anything. To resume an interrupted restore, run it again.",
+    )
     app.command("plait.cli.commands.importer:app", name="import", help="Import another broker's definitions.")
     app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
     return app

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from plait.wire import (
+    backup,
     browse,
     exchanges,
     partition_transfer,
@@ -26,6 +27,7 @@ REQUESTS: dict[int, Layout[Any]] = {
     for module in (
         requests,
         subscribing,
+        backup,
         browse,
         transactions,
         queue_admin,
@@ -44,6 +46,7 @@ READ_ONLY: frozenset[type[Request]] = frozenset(
         *(requests.Ping, requests.Describe, requests.ListNames, requests.ClusterStatus, requests.ClusterSettings),
         *(requests.NewProducer, requests.Fetch, requests.Locate, requests.Committed, requests.Subscriptions),
         *(requests.Heartbeat, requests.Groups, requests.DescribeGroup),
+        *(backup.BackupDefinitions, backup.BackupOffsets),
         *(subscribing.FetchMatching, subscribing.Position, browse.Peek, browse.Pending, browse.Trace),
         *(transactions.Transactions, transactions.DescribeTransaction, users.ListUsers),
         partition_transfer.ExportPage,

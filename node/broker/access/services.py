@@ -8,6 +8,7 @@ from typing import Protocol, TypeVar
 from node.broker.access.control import AccessControl
 from node.broker.access.permissions import PermissionAdmin
 from node.broker.admin import TopicAdmin
+from node.broker.backup import BackupEntries
 from node.broker.classic_groups import ClassicGroupService
 from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer_groups import ConsumerGroups
@@ -50,6 +51,7 @@ class Services(Protocol):
     tasks: Tasks
     access: AccessControl
     admin: TopicAdmin
+    backup: BackupEntries
     classic_groups: ClassicGroupService
     cluster: ClusterAdmin
     consumers: ConsumerService

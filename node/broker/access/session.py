@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cluster.auth.principal import Principal
+from node.broker.access.backup import SessionBackup
 from node.broker.access.classic_groups import SessionClassicGroups
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
@@ -41,6 +42,7 @@ class BrokerSession:
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names)
         self._guard = guard = Guard(broker.access, principal.user, self.names)
         self.admin = SessionAdmin(broker, guard)
+        self.backup = SessionBackup(broker, guard)
         self.topology = SessionTopology(broker, guard)
         self.cluster = SessionCluster(broker, guard)
         self.overview = SessionOverview(broker, guard)

@@ -105,7 +105,7 @@ class Progress:
         self._task = self._bar.add_task(escape(label), total=total)
         self._bar.start()
 
-    def advance(self, count: int) -> None:
+    def advance(self, count: float) -> None:
         if self._bar is not None:
             self._bar.advance(self._task, count)
 

@@ -40,11 +40,11 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
         trio.run(run_with_timeout)
     except trio.TooSlowError:
         problem = "the command did not finish" if reached else f"no broker answered at {redact(options.server)}"
-        return _report_error(
+        return report_error(
             options, exit_codes.TIMED_OUT, "timed_out", f"{problem} within {options.timeout:g} s (--timeout)"
         )
     except PlaitError as error:
-        return _report_error(options, exit_codes.for_error(error.code), error.code, error.message)
+        return report_error(options, exit_codes.for_error(error.code), error.code, error.message)
     except BaseExceptionGroup as group:
         return _handle_exception_group(options, group)
     return exit_codes.DONE
@@ -96,18 +96,18 @@ def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseExce
             raise cause
     for cause in causes:
         if isinstance(cause, PlaitError):
-            return _report_error(options, exit_codes.for_error(cause.code), cause.code, cause.message)
+            return report_error(options, exit_codes.for_error(cause.code), cause.code, cause.message)
         if isinstance(cause, UnicodeEncodeError):
             return usage_error(
                 f"{cause.object!a:.80} is not valid {cause.encoding} text; check the locale's encoding"
             )
         if isinstance(cause, OSError):
             exit_codes.drop_output()
-            return _report_error(options, exit_codes.FAILED, "io_error", f"input or output failed: {cause}")
+            return report_error(options, exit_codes.FAILED, "io_error", f"input or output failed: {cause}")
     raise group
 
 
-def _report_error(options: Options, exit_code: int, code: str, message: str) -> int:
+def report_error(options: Options, exit_code: int, code: str, message: str) -> int:
     if options.json:
         print_json({"error": code, "message": message}, sys.stderr)
     else:

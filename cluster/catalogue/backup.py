@@ -1,0 +1,142 @@
+"""Converts the catalogue to backup entries, and an entry to the commands that restore it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+from cluster.auth.access_keys import check_key
+from cluster.catalogue.machine import Catalogue
+from cluster.catalogue.topics import Topic
+from cluster.exchanges.virtual_hosts import ROOT
+from cluster.model.account_commands import CreateAccessKey
+from cluster.model.backup_entries import (
+    AccessKeyEntry,
+    AuthenticationEntry,
+    BindingEntry,
+    DeadlineEntry,
+    Entry,
+    ExchangeEntry,
+    NamespaceEntry,
+    PermissionEntry,
+    QueueEntry,
+    SettingEntry,
+    StringEntry,
+    SubscriptionEntry,
+    TopicEntry,
+    UserEntry,
+    encode_entry,
+)
+from cluster.model.commands import Command, CreateTopic
+from cluster.model.definition_commands import (
+    Bind,
+    ChangeClusterSettings,
+    ConfigureFanout,
+    CreateVirtualHost,
+    DeclareExchange,
+    PutUser,
+    SetPermissions,
+)
+from cluster.model.subscription_commands import Subscribe
+from cluster.model.subscription_settings import non_default_settings
+from cluster.model.topic_settings import QueueSettings, settings_to_mapping
+
+
+def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
+    """Capture the catalogue as it is now, and encode it lazily. An entry follows those that it refers to.
+
+    What belongs to a connection is left out: exclusive queues, their bindings and ephemeral subscriptions.
+    """
+    topics = [each for each in catalogue.topics() if not each.internal and not _is_exclusive(each)]
+    names = {each.name for each in topics}
+    strings, deadlines = catalogue.keys.strings, catalogue.keys.deadlines
+    subscriptions = [
+        (topic.name, each)
+        for topic in topics
+        for each in catalogue.subscriptions.of_topic(topic.topic_id).values()
+        if each.settings.durable
+    ]
+    entries: Iterable[Entry] = chain(
+        [SettingEntry(*each) for each in catalogue.shared_settings.to_snapshot().items()],
+        list(_account_entries(catalogue)),
+        map(_topic_entry, topics),
+        (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
+        list(_routing_entries(catalogue, names)),
+        [StringEntry(name, value, deadlines.get(name)) for name, value in strings.items()],
+        [DeadlineEntry(name, deadline_ms) for name, deadline_ms in deadlines.items() if name in names],
+    )
+    return map(encode_entry, entries)
+
+
+def _is_exclusive(topic: Topic) -> bool:
+    return isinstance(topic.settings, QueueSettings) and topic.settings.exclusive is not None
+
+
+def _topic_entry(topic: Topic) -> TopicEntry:
+    kind = QueueEntry if topic.kind == "queue" else TopicEntry
+    return kind(topic.name, settings_to_mapping(topic.settings), topic.topic_id)
+
+
+def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
+    if catalogue.accounts.enabled:
+        yield AuthenticationEntry()
+    for host in catalogue.definitions.hosts.all():
+        if host.name != ROOT:
+            yield NamespaceEntry(host.namespace, host.name)
+    users, permissions = catalogue.definitions.users.to_snapshot()
+    yield from (UserEntry(*row) for row in users)
+    yield from (PermissionEntry(*row) for row in permissions)
+    for key_id, user, secret, created_ms in catalogue.accounts.keys.to_snapshot():
+        yield AccessKeyEntry(user, key_id, secret, created_ms)
+
+
+def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
+    exchanges = catalogue.definitions.exchanges
+    for each in exchanges.declared():
+        attributes = dict(exchanges.attributes.get((each.host, each.name, "")))
+        flags = each.durable, each.auto_delete, each.internal
+        yield ExchangeEntry(each.host, each.name, each.type, *flags, dict(each.arguments), attributes)
+    for bound in exchanges.bindings:
+        if bound.to == "exchange" or bound.destination in queues:
+            owner = bound.host, bound.source, bound.destination
+            attributes = dict(exchanges.attributes.get(owner)) if bound.is_plain else {}
+            route = bound.host, bound.source, bound.to, bound.destination, bound.routing_key
+            yield BindingEntry(*route, dict(bound.arguments), attributes)
+
+
+def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: list[int]) -> list[Command]:
+    """Return the commands for an entry, which are safe to repeat. Keys and offsets have none.
+
+    A user that exists keeps its password and role, so a restore cannot lock out the administrator who runs it.
+    `avoid` lists the nodes that are down.
+    """
+    match entry:
+        case SettingEntry(name, value):
+            return [ChangeClusterSettings({name: value}, [], now_ms)]
+        case NamespaceEntry(name, host):
+            return [CreateVirtualHost(host, name, now_ms)]
+        case UserEntry(name, password_hash, tags) if not catalogue.accounts.exists(name):
+            return [PutUser(name, password_hash, False, tags, now_ms)]
+        case PermissionEntry(user, host, configure, write, read):
+            return [SetPermissions(host, user, configure, write, read, now_ms)]
+        case AccessKeyEntry(user, key_id, secret, created_ms):
+            check_key(key_id, secret)
+            return [CreateAccessKey(user, key_id, secret, min(created_ms, now_ms))]
+        case TopicEntry(name, settings):
+            kind = "queue" if isinstance(entry, QueueEntry) else "topic"
+            return [CreateTopic(kind, name, settings, now_ms, avoid)]
+        case SubscriptionEntry(topic, name, settings):
+            return [Subscribe(topic, name, settings, now_ms)]
+        case ExchangeEntry(host, name, kind, durable, auto_delete, internal, arguments, attributes):
+            declare = DeclareExchange(host, name, kind, durable, auto_delete, internal, arguments, now_ms)
+            return [declare, *_attribute_commands(host, name, "", attributes, now_ms)]
+        case BindingEntry(host, source, to, destination, routing_key, arguments, attributes):
+            bind = Bind(host, source, to, destination, routing_key, arguments, now_ms)
+            return [bind, *_attribute_commands(host, source, destination, attributes, now_ms)]
+    return []
+
+
+def _attribute_commands(
+    host: str, exchange: str, queue: str, values: dict[str, str], now_ms: int
+) -> list[Command]:
+    return [ConfigureFanout(host, exchange, queue, False, values, now_ms)] if values else []

@@ -1,0 +1,147 @@
+"""The entries of a backup's definitions and offsets, as CBOR maps with a `type`.
+
+They are part of the backup format (docs/reference/backup-format.md), so a new field needs a default. They refer to
+each other by name, because ids differ between clusters.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import cbor2
+import msgspec
+
+from plait.wire.errors import BadRequest
+
+
+class _Entry(msgspec.Struct, forbid_unknown_fields=True):
+    pass
+
+
+class AuthenticationEntry(_Entry, tag="authentication"):
+    """Records that the cluster required logins. Restoring it changes nothing."""
+
+
+class SettingEntry(_Entry, tag="setting"):
+    name: str
+    value: int | None
+
+
+class NamespaceEntry(_Entry, tag="namespace"):
+    name: str
+    host: str
+
+
+class UserEntry(_Entry, tag="user"):
+    name: str
+    password_hash: str
+    tags: list[str]
+
+
+class PermissionEntry(_Entry, tag="permission"):
+    user: str
+    host: str
+    configure: str
+    write: str
+    read: str
+
+
+class AccessKeyEntry(_Entry, tag="access_key"):
+    user: str
+    key_id: str
+    secret: str
+    created_ms: int
+
+
+class TopicEntry(_Entry, tag="topic"):
+    name: str
+    settings: dict[str, Any]
+    id: int
+    """The id in the cluster of origin, which tells a recreated topic from the one listed."""
+
+
+class QueueEntry(TopicEntry, tag="queue"):
+    pass
+
+
+class SubscriptionEntry(_Entry, tag="subscription"):
+    topic: str
+    name: str
+    settings: dict[str, Any]
+
+
+class ExchangeEntry(_Entry, tag="exchange"):
+    host: str
+    name: str
+    kind: str
+    durable: bool
+    auto_delete: bool
+    internal: bool
+    arguments: dict[str, Any]
+    attributes: dict[str, str]
+
+
+class BindingEntry(_Entry, tag="binding"):
+    host: str
+    source: str
+    to: str
+    destination: str
+    routing_key: str
+    arguments: dict[str, Any]
+    attributes: dict[str, str]
+
+
+class StringEntry(_Entry, tag="string"):
+    name: str
+    value: bytes
+    deadline_ms: int | None
+
+
+class DeadlineEntry(_Entry, tag="deadline"):
+    """When a topic expires as a Redis key."""
+
+    topic: str
+    deadline_ms: int
+
+
+class OffsetsEntry(_Entry, tag="offsets"):
+    """One group's committed offsets in one topic."""
+
+    group: str
+    topic: str
+    offsets: list[tuple[int, int, int, str]]
+    """(partition, offset, Kafka leader epoch, Kafka metadata)."""
+    native: bool
+    """Whether a native client has committed for the group, so that its offsets never expire."""
+    kafka: bool
+
+
+Entry = (
+    AuthenticationEntry
+    | SettingEntry
+    | NamespaceEntry
+    | UserEntry
+    | PermissionEntry
+    | AccessKeyEntry
+    | TopicEntry
+    | QueueEntry
+    | SubscriptionEntry
+    | ExchangeEntry
+    | BindingEntry
+    | StringEntry
+    | DeadlineEntry
+    | OffsetsEntry
+)
+
+
+def encode_entry(entry: Entry) -> bytes:
+    return cbor2.dumps({"type": entry.__struct_config__.tag, **msgspec.structs.asdict(entry)})
+
+
+def decode_entry(payload: bytes) -> Entry:
+    """Raises BadRequest."""
+    try:
+        entry: Entry = msgspec.convert(cbor2.loads(payload), Entry)
+    except (cbor2.CBORError, ValueError, msgspec.ValidationError) as error:
+        raise BadRequest(f"the backup has an invalid entry: {error}; restore it with the version that made it")
+    return entry

@@ -1,0 +1,34 @@
+"""Handlers for a backup's definitions and offsets."""
+
+from __future__ import annotations
+
+from gateways.native.session import Handler, Session
+from plait.wire import messages
+from plait.wire.backup import BackupDefinitions, BackupOffsets, RestoreEntry
+
+
+def definitions(session: Session, request: BackupDefinitions, _: memoryview) -> None:
+    session.reply_with(
+        request.correlation,
+        session.broker.backup.definitions(),
+        lambda entries: messages.ok(request.correlation, payload=[entries]),
+    )
+
+
+def offsets(session: Session, request: BackupOffsets, _: memoryview) -> None:
+    session.reply_with(
+        request.correlation,
+        session.broker.backup.offsets(request.coordinator, request.after),
+        lambda page: messages.ok(request.correlation, page.coordinator, page.after, payload=[page.entries]),
+    )
+
+
+def restore(session: Session, request: RestoreEntry, entry: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.backup.restore(bytes(entry)))
+
+
+HANDLERS: dict[int, Handler] = {
+    BackupDefinitions.KIND: definitions,
+    BackupOffsets.KIND: offsets,
+    RestoreEntry.KIND: restore,
+}

@@ -1,0 +1,28 @@
+"""A session's access to a backup's definitions and offsets, which only administrators have."""
+
+from __future__ import annotations
+
+from node.broker.access.guard import Guard
+from node.broker.access.services import Services
+from node.broker.backup import OffsetsPage
+from replication.runtime.actor import Promise
+
+
+class SessionBackup:
+    """Covers all namespaces, whichever the session uses."""
+
+    def __init__(self, broker: Services, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    def definitions(self) -> Promise[bytes]:
+        self._guard.administer("back up or restore the cluster")
+        return self._broker.backup.definitions()
+
+    def offsets(self, coordinator: int, after: str) -> Promise[OffsetsPage]:
+        self._guard.require_administrator("back up the cluster")
+        return self._broker.backup.offsets(coordinator, after)
+
+    def restore(self, entry: bytes) -> Promise[None]:
+        self._guard.require_administrator("restore a backup")
+        return self._broker.backup.restore(entry)

@@ -1,0 +1,136 @@
+"""Lists and restores a backup's entries: the definitions in the catalogue, and committed offsets."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import groupby
+
+import trio
+
+from cluster.catalogue.backup import encoded_entries, restore_commands
+from cluster.model.backup_entries import DeadlineEntry, OffsetsEntry, StringEntry, decode_entry, encode_entry
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.key_commands import ChangeKeys
+from cluster.model.names import check_subscription_name
+from node.broker.keys import KeyService
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.coordinator.group_offsets import GroupOffset
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.metadata.service import Metadata
+from node.routing.rpc_client import RpcClient
+from node.rpc.backup import ListOffsetsRpc
+from node.rpc.groups import CommitOffsetsRpc
+from node.rpc.kafka_groups import CommitGroupOffsetsRpc
+from plait.wire.errors import LimitReached
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+DEFINITIONS_BYTES_MAX = 76 << 20
+"""Maximum size of the encoded definitions, which the client receives in one frame."""
+ENTRIES_PER_STEP = 200
+"""Entries that are encoded before the event loop may run other work."""
+OFFSETS_PER_COMMIT = 250
+"""Keeps a commit below COMMIT_METADATA_BYTES_MAX."""
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetsPage:
+    entries: bytes
+    coordinator: int
+    """The coordinator partition of the next page, or -1 after the last page."""
+    after: str
+
+
+class BackupEntries:
+    """`Broker.backup`. Entries use keys as names, and are returned as a CBOR sequence."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        resolver: NameResolver,
+        rpc: RpcClient,
+        tasks: Tasks,
+        clock: Clock,
+        keys: KeyService,
+    ) -> None:
+        self._metadata = metadata
+        self._catalogue = metadata.catalogue
+        self._resolver = resolver
+        self._rpc = rpc
+        self._tasks = tasks
+        self._clock = clock
+        self._keys = keys
+
+    def definitions(self) -> Promise[bytes]:
+        """List all definitions as of one moment (linearizable). Rejects with LimitReached."""
+        return spawn_request(self._tasks, "backup-definitions", self._definitions())
+
+    def offsets(self, coordinator: int, after: str) -> Promise[OffsetsPage]:
+        """List one page of committed offsets. The first page is (0, "")."""
+        return spawn_request(self._tasks, "backup-offsets", self._offsets(coordinator, after))
+
+    def restore(self, entry: bytes) -> Promise[None]:
+        """Restore one entry. Safe to repeat."""
+        return spawn_request(self._tasks, "restore-entry", self._restore(entry))
+
+    async def _definitions(self) -> bytes:
+        await self._metadata.read_barrier()
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        encoded = bytearray()
+        for count, entry in enumerate(encoded_entries(self._catalogue), start=1):
+            encoded += entry
+            if len(encoded) > DEFINITIONS_BYTES_MAX:
+                raise LimitReached(
+                    f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; "
+                    "delete unused queues, topics or strings"
+                )
+            if count % ENTRIES_PER_STEP == 0:
+                await trio.lowlevel.checkpoint()
+        return bytes(encoded)
+
+    async def _offsets(self, coordinator: int, after: str) -> OffsetsPage:
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        coordinators = coordinator_groups(self._catalogue)
+        if coordinator >= len(coordinators):
+            return OffsetsPage(b"", -1, "")
+        groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
+        if not groups:
+            return OffsetsPage(b"", coordinator + 1, "")
+        await self._metadata.read_barrier()
+        entries = []
+        for group in groups:
+            for topic_id, offsets in groupby(group.offsets, lambda each: each.topic_id):
+                if (topic := self._catalogue.topic_by_id(topic_id)) is not None:
+                    rows = [(each.partition, each.offset, each.leader_epoch, each.metadata) for each in offsets]
+                    entries.append(OffsetsEntry(group.name, topic.name, rows, not group.expires, group.is_kafka))
+        return OffsetsPage(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
+
+    async def _restore(self, payload: bytes) -> None:
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        match entry := decode_entry(payload):
+            case OffsetsEntry():
+                await self._restore_offsets(entry)
+            case StringEntry(name, value, deadline_ms):
+                deadline = "never" if deadline_ms is None else "at"
+                await self._keys.change(ChangeKeys("set", [name], value, deadline, deadline_ms or 0)).wait()
+            case DeadlineEntry(name, deadline_ms):
+                await self._metadata.read_barrier()
+                if (topic := self._catalogue.topic(name)) is not None:  # an earlier attempt may have expired it
+                    expire = ChangeKeys("expire", [name], b"", "at", deadline_ms, topic_id=topic.topic_id)
+                    await self._keys.change(expire).wait()
+            case _:
+                avoid = self._metadata.unreachable_nodes()
+                for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
+                    await self._metadata.submit(command)
+
+    async def _restore_offsets(self, entry: OffsetsEntry) -> None:
+        topic = await self._resolver.find_or_refresh(entry.topic, "topic")
+        coordinator = coordinator_of(self._catalogue, check_subscription_name(entry.group))
+        rows = [GroupOffset(topic.topic_id, *row) for row in entry.offsets if row[0] < len(topic.groups)]
+        if entry.native:  # first, because it would erase Kafka's metadata
+            positions = [(each.partition, each.offset) for each in rows]
+            await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()
+        for start in range(0, len(rows) if entry.kafka else 0, OFFSETS_PER_COMMIT):
+            commit = CommitGroupOffsetsRpc(entry.group, "", -1, None, rows[start : start + OFFSETS_PER_COMMIT])
+            await self._rpc.call(coordinator, commit).wait()

@@ -1,0 +1,1 @@
+"""`plait backup` and `plait restore`."""

@@ -1,0 +1,44 @@
+"""The requests that list and restore a backup's entries."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from functools import partial
+from io import BufferedReader, BytesIO
+
+import cbor2
+
+from plait.cli.backup.directory import Entry, read_items
+from plait.client.connection import Connection
+from plait.wire.backup import BackupDefinitions, BackupOffsets, RestoreEntry
+from plait.wire.messages import Empty, Ok
+
+MARKER_PREFIX = "restore-in-progress-"
+"""With a backup's id, names the topic that exists while that backup is being restored."""
+
+
+async def list_definitions(connection: Connection) -> list[Entry]:
+    return _decode(await connection.request(lambda: BackupDefinitions(0), Ok))
+
+
+async def list_offsets(connection: Connection) -> AsyncIterator[Entry]:
+    coordinator, after = 0, ""
+    while coordinator >= 0:
+        response = await connection.request(partial(BackupOffsets, 0, coordinator, after), Ok)
+        coordinator, after = response.fields
+        for entry in _decode(response):
+            yield entry
+
+
+async def restore_entry(connection: Connection, entry: Entry) -> None:
+    await connection.request(lambda: RestoreEntry(0), Empty, payload=[cbor2.dumps(entry)])
+
+
+def unfinished_restore(definitions: list[Entry]) -> str:
+    """Return the id of the backup that a cluster is being restored from, or ""."""
+    names = (each["name"] for each in definitions if each["type"] == "topic")
+    return next((name.removeprefix(MARKER_PREFIX) for name in names if name.startswith(MARKER_PREFIX)), "")
+
+
+def _decode(response: Ok) -> list[Entry]:
+    return list(read_items(BufferedReader(BytesIO(response.payload))))

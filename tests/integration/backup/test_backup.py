@@ -1,0 +1,199 @@
+"""Backup and restore with broker processes. The commands run in the test's process."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import stat
+from itertools import count
+
+import pytest
+
+from plait.cli import app
+from plait.cli.backup import create, restore
+from plait.cli.backup.directory import CHECKSUMS, FILES, MANIFEST, MESSAGES
+from plait.cli.backup.order import sources_first
+from plait.wire.errors import StorageFull
+from tests.integration.amqp.broker import ROOT, wait_until
+from tests.integration.backup import scenario
+from tests.integration.backup.scenario import running_nodes
+
+FIXTURE = ROOT / "tests/compat/fixtures/backup-1"
+PASSWORD = "the-new-admin-password"
+
+
+@pytest.fixture
+def cli(capsys):
+    def run(*arguments, server=None, code=0):
+        """Return the command's output, or its errors if it must fail."""
+        if server is not None and not isinstance(server, str):
+            server = ",".join(node.ready["native"] for node in server.nodes)
+        found = app.run([*map(str, arguments), *(["--server", server] if server else [])])
+        output = capsys.readouterr()
+        assert found == code, output
+        return output.err if code else output.out
+
+    return run
+
+
+def before_call(monkeypatch, owner, name, number, action):
+    """Run `action` before call `number` of an async function."""
+    original, calls = getattr(owner, name), count(1)
+
+    async def wrapper(*arguments, **options):
+        if next(calls) == number:
+            action()
+        return await original(*arguments, **options)
+
+    monkeypatch.setattr(owner, name, wrapper)
+
+
+def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):
+    def fail():
+        raise StorageFull("a node's disk is full")
+
+    with running_nodes(tmp_path / "new", 1) as cluster:
+        (node,) = cluster.nodes
+        assert "--admin-password-file" in cli("restore", FIXTURE, server=cluster, code=1)
+        cli("backup", tmp_path / "empty", server=cluster)
+        assert "the cluster was empty" in cli("restore", "--check", tmp_path / "empty")
+
+        partitions = json.loads(cli("restore", "--check", "--json", FIXTURE))["partitions"]
+        before_call(monkeypatch, restore, "import_page", 2 * partitions, fail)
+        assert "run it again" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster, code=1)
+        assert "incomplete restore" in cli("restore", tmp_path / "empty", server=cluster, code=1)
+        assert "incomplete" in cli("backup", tmp_path / "refused", server=cluster, code=1)
+        assert "resumed" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster)
+
+        assert "not empty" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster, code=1)
+        scenario.check(node)
+        node.restart_with_logins(PASSWORD)
+        scenario.check_users(node)
+
+
+def test_restore_keeps_the_administrators_password(tmp_path, cli):
+    with running_nodes(tmp_path / "new", 1) as cluster:
+        (node,) = cluster.nodes
+        node.restart_with_logins(PASSWORD)
+        admin = f"plait://admin:{PASSWORD}@{node.ready['native']}"
+        assert "kept the cluster's own user admin" in cli("restore", FIXTURE, server=admin)
+        scenario.check_users(node)
+        ann = f"plait://ann:ann%27s%20password@{node.ready['native']}"
+        assert "administrator permission" in cli("backup", tmp_path / "copy", server=ann, code=1)
+        assert not (tmp_path / "copy").exists()
+
+        cli("backup", tmp_path / "copy", server=admin)
+        for path in (tmp_path / "copy", *(tmp_path / "copy").iterdir()):
+            assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0
+        assert "not an empty directory" in cli("backup", tmp_path / "copy", server=admin, code=1)
+        counts = [json.loads(cli("restore", "--check", "--json", each)) for each in (FIXTURE, tmp_path / "copy")]
+        assert counts[0]["counts"] == counts[1]["counts"]
+
+
+def test_queue_deleted_during_the_backup_is_left_out(tmp_path, cli, monkeypatch):
+    with running_nodes(tmp_path / "old", 1) as cluster, cluster.native() as client:
+        exchange = client.exchange("all", "fanout")
+        for name in ("recreated", "kept"):
+            client.queue(name, partitions=2).publish(b"x")
+            exchange.bind(name)
+        client.queue("temporary", exclusive=True)
+        exchange.bind("temporary")
+
+        def recreate():
+            client.delete("recreated")
+            client.queue("recreated", partitions=2)
+
+        before_call(monkeypatch, create, "_copy_partition", 2, recreate)
+        counts = json.loads(cli("backup", tmp_path / "copy", "--json", server=cluster))["counts"]
+        assert counts == {"queue": 1, "exchange": 1, "binding": 1, "message": 1}
+
+
+@pytest.mark.parametrize("name", [*FILES, CHECKSUMS])
+@pytest.mark.parametrize("damage", ["flip", "truncate", "delete"])
+def test_damaged_backup_is_refused_before_connecting(tmp_path, cli, monkeypatch, name, damage):
+    monkeypatch.delattr("plait.cli.commands.backup.with_client")
+    path = shutil.copytree(FIXTURE, tmp_path / "copy") / name
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data if damage == "flip" else data[: len(data) // 2])
+    if damage == "delete":
+        path.unlink()
+    error = cli("restore", path.parent, code=1)
+    assert name in error
+    assert "[backup_invalid]" in error
+
+
+def test_newer_format_is_refused(tmp_path, cli):
+    (tmp_path / MANIFEST).write_text('{"format": 2}')
+    assert "upgrade Plait" in cli("restore", "--check", tmp_path, code=1)
+
+
+def test_sources_are_copied_before_their_dead_letter_queues():
+    def queue(name, **settings):
+        return {"type": "queue", "name": name, "settings": settings}
+
+    entries = [
+        queue("last"),
+        queue("third", dead_letter="last"),
+        queue("second", dead_letter_exchange="dlx"),
+        {"type": "topic", "name": "first", "settings": {}},
+        {"type": "subscription", "topic": "first", "name": "s", "settings": {"dead_letter": "second"}},
+        {"type": "binding", "source": "dlx", "to": "queue", "destination": "third"},
+        queue("ping", dead_letter="pong"),
+        queue("pong", dead_letter="ping"),
+    ]
+    names = [each["name"] for each in sources_first(entries)]
+    assert names[:4] == ["first", "second", "third", "last"]
+    assert sorted(names[4:]) == ["ping", "pong"]
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize(("old_nodes", "new_nodes"), [(3, 1), (1, 3)])
+def test_restore_runbook(tmp_path, cli, old_nodes, new_nodes):
+    with running_nodes(tmp_path / "old", old_nodes) as cluster:
+        scenario.populate(cluster.nodes[0])
+        message_id = scenario.populate_aws(cluster.nodes[0])
+        cli("backup", tmp_path / "copy", server=cluster)
+    assert "verified" in cli("restore", "--check", tmp_path / "copy")
+    with running_nodes(tmp_path / "new", new_nodes) as cluster:
+        cli("restore", tmp_path / "copy", server=cluster)
+        for node in cluster.nodes:
+            node.kill()
+            node.spawn()
+        for node in cluster.nodes:
+            node.wait_ready()
+        scenario.check(cluster.nodes[-1])
+        scenario.check_aws(cluster.nodes[-1], message_id)
+
+
+@pytest.mark.verify
+def test_backup_and_restore_survive_a_leader_kill(tmp_path, cli, monkeypatch):
+    values = [b"%01000d" % number for number in range(6_000)]
+    with running_nodes(tmp_path / "old", 3) as cluster:
+        with cluster.native() as client:
+            client.topic("events").publish_many(values)
+        before_call(monkeypatch, create.PartitionExport, "read", 3, cluster.leader("events").kill)
+        cli("backup", tmp_path / "copy", server=cluster)
+        assert sum(node.alive for node in cluster.nodes) == 2
+    assert (tmp_path / "copy" / MESSAGES).stat().st_size < 7_000_000
+    with running_nodes(tmp_path / "new", 3) as cluster:
+        before_call(monkeypatch, restore, "import_page", 4, lambda: cluster.leader("events").kill())
+        cli("restore", tmp_path / "copy", server=cluster)
+        assert sum(node.alive for node in cluster.nodes) == 2
+        with cluster.native() as client:
+            assert [message.value for message in client.topic("events").read(to_end=True)] == values
+
+
+@pytest.mark.verify
+def test_messages_that_expired_since_the_backup_are_dead_lettered(tmp_path, cli):
+    with running_nodes(tmp_path / "old", 1) as cluster, cluster.native() as client:
+        client.queue("failed", dead_letter="jobs").publish(b"earlier")
+        jobs = client.queue("jobs", dead_letter="failed", expired="dead-letter")
+        jobs.publish(b"expires", ttl_s=2)
+        cli("backup", tmp_path / "copy", server=cluster)
+        wait_until(lambda: not jobs.backlog().records)
+    with running_nodes(tmp_path / "new", 1) as cluster, cluster.native() as client:
+        cli("restore", tmp_path / "copy", server=cluster)
+        wait_until(lambda: not client.queue("jobs").backlog().records)
+        wait_until(lambda: client.queue("failed").backlog().records >= 2)
+        assert {each.value for each in client.queue("failed").receive()} == {b"earlier", b"expires"}
