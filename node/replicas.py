@@ -154,7 +154,8 @@ class Replicas:
                 self._broadcast_commit()
                 self._close(value)
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
-                self._subscriptions_changed(self.partitions(value.topic_id) or {})
+                if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
+                    self._subscriptions_changed(local.partitions)
             case RegisterNode() | AddNode() | SetLiveness():
                 self.on_assignment(METADATA_GROUP)
                 await self._nodes_changed()
