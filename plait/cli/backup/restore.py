@@ -141,7 +141,9 @@ def _is_content(entry: Entry, user: str) -> bool:
 
 def _is_late(entry: Entry) -> bool:
     """Return whether an entry could throttle the import of messages, or delete their topic."""
-    return bool(entry["type"] == "deadline" or (entry["type"] == "setting" and entry["name"] != "default_replicas"))
+    return bool(
+        entry["type"] == "deadline" or (entry["type"] == "setting" and entry["name"] != "default_replicas")
+    )
 
 
 async def _for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]], concurrency: int) -> None:
