@@ -316,6 +316,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from gateways.native import metrics as native_metrics
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
+    from node.broker.backlog_metrics import put_backlogs
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import STOPPING, Health
     from node.monitoring.metrics import put_login_failures
@@ -389,6 +390,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 node.broker.overview.listeners.append(each.list_connections)
                 nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node
+            metrics.cluster_source = partial(put_backlogs, get_overview=node.broker.overview.get)
             metrics.sources.append(partial(client_metrics.put, listeners=gateways))
             metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))

@@ -5,7 +5,7 @@ One scrape runs at a time and its result is cached briefly, which makes frequent
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain
 from typing import Protocol
 
@@ -31,6 +31,8 @@ METRICS_TOPICS_MAX = 200
 """Maximum topics and queues with their own label, oldest first. The rest are summed under OTHER."""
 SCRAPE_INTERVAL_MS = 200
 """How long a scrape is cached."""
+CLUSTER_TIMEOUT_MS = 4_000
+"""Time limit for the cluster-wide metrics. It is well below Prometheus' default scrape timeout of 10 s."""
 NS_PER_S = 1_000_000_000
 OTHER = "(other)"
 """Label for topics beyond the limit. Topic names cannot contain parentheses."""
@@ -57,6 +59,8 @@ class MetricsCollector:
         self.node: MonitoredNode | None = None
         self.sources: list[Source] = []
         """Additional sources of metrics, such as gateways."""
+        self.cluster_source: Callable[[Page], Awaitable[None]] | None = None
+        """Adds cluster-wide metrics. Only the catalogue's leader reports them, so sums count them once."""
         self._clock = environment.clock
         self._memory = environment.memory
         self.health = health
@@ -91,6 +95,9 @@ class MetricsCollector:
         await trio.lowlevel.checkpoint()
         replicas = await self._count_groups(page, node)
         await self._count_partitions(page, node, replicas)
+        if self.cluster_source is not None and node.metadata.replica.ready:
+            with trio.move_on_after(CLUSTER_TIMEOUT_MS / 1_000):
+                await self.cluster_source(page)
 
     def _put_process(self, page: Page) -> None:
         health = self.health

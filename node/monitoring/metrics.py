@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from node.monitoring.prometheus import Metric, Page
+from typing import NamedTuple
+
+from node.monitoring.prometheus import Kind, Metric, Page
 
 INFO = Metric("node_info", "gauge", "Always 1; the labels identify the node.", ("cluster", "node", "version"))
 HEALTHY = Metric("healthy", "gauge", "1 if the liveness check (/healthz) passes.")
@@ -105,6 +107,41 @@ TOPIC_BACKLOG_BYTES = Metric(
 TOPIC_LEASED = Metric(
     "topic_leased_records", "gauge", "Leased, unacknowledged records in a topic's partitions led here.", ("topic",)
 )
+
+
+class BacklogMetrics(NamedTuple):
+    """The cluster-wide metrics of a queue or of a subscription."""
+
+    backlog: Metric
+    age: Metric
+    leased: Metric
+    consumers: Metric
+    consumed: Metric
+    stuck: Metric
+
+
+def _backlog_metrics(noun: str, backlog: str, labels: tuple[str, ...]) -> BacklogMetrics:
+    def metric(name: str, text: str, *more: str) -> Metric:
+        kind: Kind = "counter" if name.endswith("_total") else "gauge"
+        return Metric(f"{noun}_{name}", kind, f"Cluster-wide: {text}", (*labels, *more))
+
+    return BacklogMetrics(
+        metric(f"{backlog}_records", f"records that the {noun} has yet to consume, including leased ones."),
+        metric("oldest_message_age_seconds", f"age of the oldest record in the {noun}'s {backlog}, or 0."),
+        metric("leased_records", f"the {noun}'s delivered, unacknowledged records."),
+        metric("consumers", f"consumers of the {noun}."),
+        metric("consumed_records_total", f"records that have left the {noun}'s {backlog}."),
+        metric("stuck", f"1 for each reason why the {noun} does not deliver.", "reason"),
+    )
+
+
+QUEUE = _backlog_metrics("queue", "backlog", ("queue",))
+SUBSCRIPTION = _backlog_metrics("subscription", "lag", ("topic", "subscription", "kind"))
+GROUP_LAG = Metric(
+    "group_lag_records", "gauge", "Cluster-wide: lag of a native or Kafka group over all its topics.", ("group",)
+)
+GROUP_MEMBERS = Metric("group_members", "gauge", "Cluster-wide: members of a native or Kafka group.", ("group",))
+UNAVAILABLE = Metric("unavailable_partitions", "gauge", "Cluster-wide: partitions that no leader serves.")
 
 NODES = Metric("nodes", "gauge", "Nodes registered in the cluster.")
 PEERS = Metric("peers", "gauge", "Other nodes that this one has a link to.")

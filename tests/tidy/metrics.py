@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
+from node.monitoring.metrics import QUEUE, SUBSCRIPTION
 from node.monitoring.prometheus import PREFIX, Metric
 from tests.tidy import repository
 
@@ -22,9 +23,8 @@ def all_metrics() -> list[Metric]:
     for gateway in gateways:
         if f"gateways/{gateway}/metrics.py" in repository.python_files("gateways"):
             modules.append(f"gateways.{gateway}.metrics")
-    found = [
-        value for module in modules for value in vars(import_module(module)).values() if isinstance(value, Metric)
-    ]
+    values = [value for module in modules for value in vars(import_module(module)).values()]
+    found = [value for value in values if isinstance(value, Metric)] + [*QUEUE, *SUBSCRIPTION]
     assert len({metric.name for metric in found}) == len(found), "duplicate metric name"
     return sorted(found, key=lambda metric: metric.name)
 

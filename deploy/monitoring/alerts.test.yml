@@ -1,0 +1,254 @@
+# Run with `promtool test rules`. Each case has one series that must fire, and others that must not.
+rule_files: [alerts.yml]
+
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="plait",instance="a"}', values: 0x60}
+      - {series: 'up{job="plait",instance="b"}', values: 1 1 0 1x60}
+      - {series: 'up{job="web",instance="c"}', values: 0x60}
+    alert_rule_test:
+      - alertname: PlaitNodeDown
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, instance: a}
+            exp_annotations:
+              summary: "a does not answer scrapes."
+              description: "Start the node, or replace it. `plait cluster status` shows the other nodes."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_healthy{job="plait",instance="a"}', values: 0x60}
+      - {series: 'plait_healthy{job="plait",instance="b"}', values: 1x60}
+    alert_rule_test:
+      - alertname: PlaitNodeUnhealthy
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, instance: a}
+            exp_annotations:
+              summary: "a fails its liveness check."
+              description: "Read the reasons at /healthz, check the disk and restart the node."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_ready{job="plait",instance="a"}', values: 0x60}
+      - {series: 'plait_ready{job="plait",instance="b"}', values: 0x5 1x60}
+    alert_rule_test:
+      - alertname: PlaitNodeNotReady
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a}
+            exp_annotations:
+              summary: "a is not ready."
+              description: "Read the reasons at /readyz."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_ready{job="plait",instance="a"}', values: 0x60}
+      - {series: 'plait_ready{job="plait-2",instance="b"}', values: 0x60}
+      - {series: 'plait_ready{job="plait-2",instance="c"}', values: 1x60}
+    alert_rule_test:
+      - alertname: PlaitNoQuorum
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait}
+            exp_annotations:
+              summary: "No node of plait is ready."
+              description: "Bring back a majority of the nodes. `plait cluster status` names the missing ones."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_nodes{job="plait",instance="a"}', values: 3x60}
+      - {series: 'plait_nodes{job="plait-2",instance="b"}', values: 3x60}
+      - {series: 'plait_unavailable_partitions{job="plait-2",instance="b"}', values: 0x60}
+    alert_rule_test:
+      - alertname: PlaitBacklogMetricsMissing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait}
+            exp_annotations:
+              summary: "No node of plait reports backlogs, so their alerts cannot fire."
+              description: "Only the leader of the catalogue reports them. Check that Prometheus scrapes every node."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_unavailable_partitions{job="plait",instance="a"}', values: 2x60}
+      - {series: 'plait_unavailable_partitions{job="plait-2",instance="b"}', values: 0x60}
+    alert_rule_test:
+      - alertname: PlaitPartitionsUnavailable
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait}
+            exp_annotations:
+              summary: "plait has partitions without a leader."
+              description: "Bring back the nodes that `plait cluster status` reports as missing."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_raft_under_replicated_groups{job="plait",instance="a"}', values: 2x60}
+      - {series: 'plait_raft_under_replicated_groups{job="plait-2",instance="b"}', values: 2x5 0x60}
+    alert_rule_test:
+      - alertname: PlaitUnderReplicated
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait}
+            exp_annotations:
+              summary: "plait has replicas that are not caught up."
+              description: "`plait cluster status` lists them. Do not restart another node until they catch up."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_raft_fenced_replicas{job="plait",instance="a"}', values: 1x60}
+      - {series: 'plait_raft_fenced_replicas{job="plait",instance="b"}', values: 0x60}
+    alert_rule_test:
+      - alertname: PlaitReplicaFenced
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, instance: a}
+            exp_annotations:
+              summary: "a took a replica out of service."
+              description: "The node's log has the cause."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_disk_free_bytes{job="plait",instance="a"}', values: 2000-10x60}
+      - {series: 'plait_disk_free_bytes{job="plait",instance="b"}', values: 2000-1x60}
+    alert_rule_test:
+      - alertname: PlaitDiskFillingUp
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a}
+            exp_annotations:
+              summary: "The disk of a will be full within four hours."
+              description: "Add space, shorten retention or consume the backlog."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_disk_pressure{job="plait",instance="a"}', values: 2x60}
+      - {series: 'plait_disk_pressure{job="plait",instance="b"}', values: 1x60}
+    alert_rule_test:
+      - alertname: PlaitDiskFull
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, instance: a}
+            exp_annotations:
+              summary: "a refuses publishes because its disk is nearly full."
+              description: "Add space, shorten retention or purge a queue."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_memory_percent{job="plait",instance="a"}', values: 95x60}
+      - {series: 'plait_memory_percent{job="plait",instance="b"}', values: 80x60}
+    alert_rule_test:
+      - alertname: PlaitMemoryHigh
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a}
+            exp_annotations:
+              summary: "a uses over 90% of its memory limit."
+              description: "Publishes stop at 100%. Raise the limit or add nodes."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_loop_stalls_total{job="plait",instance="a"}', values: 0+1x60}
+      - {series: 'plait_loop_stalls_total{job="plait",instance="b"}', values: 0 1x60}
+    alert_rule_test:
+      - alertname: PlaitEventLoopStalls
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a}
+            exp_annotations:
+              summary: "The event loop of a stalls repeatedly."
+              description: "Check for CPU throttling and swapping. Stalls cause elections."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_tls_certificate_expiry_timestamp_seconds{job="plait",instance="a",certificate="peer"}', values: 86400x60}
+      - {series: 'plait_tls_certificate_expiry_timestamp_seconds{job="plait",instance="a",certificate="client"}', values: 8640000x60}
+    alert_rule_test:
+      - alertname: PlaitCertificateExpiring
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a, certificate: peer}
+            exp_annotations:
+              summary: "The peer certificate of a expires within 14 days."
+              description: "Replace its files. The node reloads them."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_refused_publishes_total{job="plait",instance="a",reason="backlog"}', values: 0+5x60}
+      - {series: 'plait_refused_publishes_total{job="plait",instance="a",reason="memory"}', values: 5x60}
+    alert_rule_test:
+      - alertname: PlaitPublishesRefused
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, reason: backlog}
+            exp_annotations:
+              summary: "plait refuses publishes (backlog)."
+              description: "Add consumers or capacity, or raise the limit that the reason names."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_queue_stuck{job="plait",instance="a",queue="jobs",reason="no_consumers"}', values: 1x60}
+      - {series: 'plait_queue_consumed_records_total{job="plait",instance="a",queue="jobs"}', values: 7x60}
+      - {series: 'plait_queue_stuck{job="plait",instance="a",queue="held",reason="paused"}', values: 1x60}
+      - {series: 'plait_queue_stuck{job="plait",instance="a",queue="busy",reason="prefetch_full"}', values: 1x60}
+      - {series: 'plait_queue_consumed_records_total{job="plait",instance="a",queue="busy"}', values: 0+9x60}
+    alert_rule_test:
+      - alertname: PlaitQueueStuck
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, queue: jobs, reason: no_consumers}
+            exp_annotations:
+              summary: "Queue jobs is stuck (no_consumers)."
+              description: "`plait queue describe` says what to do."
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="jobs",kind="stream",reason="no_consumers"}', values: 1x60}
+      - {series: 'plait_subscription_consumed_records_total{job="plait",instance="a",topic="t",subscription="jobs",kind="stream"}', values: 7x60}
+      - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="held",kind="stream",reason="paused"}', values: 1x60}
+      - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="busy",kind="stream",reason="prefetch_full"}', values: 1x60}
+      - {series: 'plait_subscription_consumed_records_total{job="plait",instance="a",topic="t",subscription="busy",kind="stream"}', values: 0+9x60}
+    alert_rule_test:
+      - alertname: PlaitSubscriptionStuck
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, topic: t, subscription: jobs, kind: stream, reason: no_consumers}
+            exp_annotations:
+              summary: "Subscription jobs of t is stuck (no_consumers)."
+              description: "The web console says what to do."
+
+  - interval: 1m
+    # The alert keeps its start time when another node takes over reporting.
+    input_series:
+      - {series: 'plait_queue_oldest_message_age_seconds{job="plait",instance="a",queue="jobs"}', values: 4000x2 stale}
+      - {series: 'plait_queue_oldest_message_age_seconds{job="plait",instance="b",queue="jobs"}', values: _x3 4000x60}
+      - {series: 'plait_queue_oldest_message_age_seconds{job="plait",instance="a",queue="fresh"}', values: 60x60}
+      - {series: 'plait_queue_oldest_message_age_seconds{job="plait",instance="a",queue="later"}', values: 4000x60}
+      - {series: 'plait_queue_stuck{job="plait",instance="a",queue="later",reason="delayed"}', values: 1x60}
+    alert_rule_test:
+      - alertname: PlaitQueueMessageOld
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, queue: jobs}
+            exp_annotations:
+              summary: "Queue jobs has a message that is over an hour old."
+              description: "Add consumers, or look for a message that keeps failing."
+
+  - interval: 1m
+    # The alert keeps its start time when another node takes over reporting.
+    input_series:
+      - {series: 'plait_subscription_oldest_message_age_seconds{job="plait",instance="a",topic="t",subscription="jobs",kind="stream"}', values: 4000x2 stale}
+      - {series: 'plait_subscription_oldest_message_age_seconds{job="plait",instance="b",topic="t",subscription="jobs",kind="stream"}', values: _x3 4000x60}
+      - {series: 'plait_subscription_oldest_message_age_seconds{job="plait",instance="a",topic="t",subscription="fresh",kind="stream"}', values: 60x60}
+      - {series: 'plait_subscription_oldest_message_age_seconds{job="plait",instance="a",topic="t",subscription="later",kind="stream"}', values: 4000x60}
+      - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="later",kind="stream",reason="delayed"}', values: 1x60}
+    alert_rule_test:
+      - alertname: PlaitSubscriptionMessageOld
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, topic: t, subscription: jobs, kind: stream}
+            exp_annotations:
+              summary: "Subscription jobs of t is over an hour behind."
+              description: "Add consumers, or delete the subscription if it is no longer used."

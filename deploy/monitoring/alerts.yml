@@ -1,0 +1,159 @@
+# Prometheus alert rules for Plait. The job label identifies a cluster. Adjust the thresholds to your workload.
+groups:
+  - name: plait-cluster
+    rules:
+      - alert: PlaitNodeDown
+        expr: up{job=~"plait.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes."
+          description: "Start the node, or replace it. `plait cluster status` shows the other nodes."
+
+      - alert: PlaitNodeUnhealthy
+        expr: plait_healthy == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} fails its liveness check."
+          description: "Read the reasons at /healthz, check the disk and restart the node."
+
+      - alert: PlaitNodeNotReady
+        expr: plait_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+          description: "Read the reasons at /readyz."
+
+      - alert: PlaitNoQuorum
+        expr: max by (job) (plait_ready) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} is ready."
+          description: "Bring back a majority of the nodes. `plait cluster status` names the missing ones."
+
+      - alert: PlaitBacklogMetricsMissing
+        expr: count by (job) (plait_nodes) unless on (job) plait_unavailable_partitions
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "No node of {{ $labels.job }} reports backlogs, so their alerts cannot fire."
+          description: "Only the leader of the catalogue reports them. Check that Prometheus scrapes every node."
+
+      - alert: PlaitPartitionsUnavailable
+        expr: max by (job) (plait_unavailable_partitions) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has partitions without a leader."
+          description: "Bring back the nodes that `plait cluster status` reports as missing."
+
+      - alert: PlaitUnderReplicated
+        expr: sum by (job) (plait_raft_under_replicated_groups) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has replicas that are not caught up."
+          description: "`plait cluster status` lists them. Do not restart another node until they catch up."
+
+      - alert: PlaitReplicaFenced
+        expr: plait_raft_fenced_replicas > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} took a replica out of service."
+          description: "The node's log has the cause."
+
+  - name: plait-resources
+    rules:
+      - alert: PlaitDiskFillingUp
+        expr: predict_linear(plait_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within four hours."
+          description: "Add space, shorten retention or consume the backlog."
+
+      - alert: PlaitDiskFull
+        expr: plait_disk_pressure >= 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses publishes because its disk is nearly full."
+          description: "Add space, shorten retention or purge a queue."
+
+      - alert: PlaitMemoryHigh
+        expr: plait_memory_percent > 90
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90% of its memory limit."
+          description: "Publishes stop at 100%. Raise the limit or add nodes."
+
+      - alert: PlaitEventLoopStalls
+        expr: increase(plait_loop_stalls_total[10m]) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The event loop of {{ $labels.instance }} stalls repeatedly."
+          description: "Check for CPU throttling and swapping. Stalls cause elections."
+
+      - alert: PlaitCertificateExpiring
+        expr: plait_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days."
+          description: "Replace its files. The node reloads them."
+
+  - name: plait-messages
+    rules:
+      - alert: PlaitPublishesRefused
+        expr: sum by (job, reason) (rate(plait_refused_publishes_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} refuses publishes ({{ $labels.reason }})."
+          description: "Add consumers or capacity, or raise the limit that the reason names."
+
+      - alert: PlaitQueueStuck
+        expr: |
+          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|delayed|rate_limited"})
+          unless on (job, queue) rate(plait_queue_consumed_records_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.queue }} is stuck ({{ $labels.reason }})."
+          description: "`plait queue describe` says what to do."
+
+      - alert: PlaitSubscriptionStuck
+        expr: |
+          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|delayed|rate_limited"})
+          unless on (job, topic, subscription, kind) rate(plait_subscription_consumed_records_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} is stuck ({{ $labels.reason }})."
+          description: "The web console says what to do."
+
+      - alert: PlaitQueueMessageOld
+        expr: |
+          max by (job, queue) (plait_queue_oldest_message_age_seconds) > 3600
+          unless on (job, queue) plait_queue_stuck{reason=~"paused|delayed"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.queue }} has a message that is over an hour old."
+          description: "Add consumers, or look for a message that keeps failing."
+
+      - alert: PlaitSubscriptionMessageOld
+        expr: |
+          max by (job, topic, subscription, kind) (plait_subscription_oldest_message_age_seconds) > 3600
+          unless on (job, topic, subscription, kind) plait_subscription_stuck{reason=~"paused|delayed"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} is over an hour behind."
+          description: "Add consumers, or delete the subscription if it is no longer used."

@@ -1,0 +1,53 @@
+"""Backlog, lag and age metrics are bounded, reported once per cluster, and absent when unknown."""
+
+from functools import partial
+
+import trio
+
+from node.broker import backlog_metrics
+from node.monitoring.collector import OTHER
+from tests.integration.clusters import retrying, running_cluster
+from tests.integration.nodes import batch_of, running_node
+from tests.integration.test_metrics import figures_of, metrics_of
+
+
+async def scrape(node):
+    metrics = metrics_of(node)
+    metrics.cluster_source = partial(backlog_metrics.put_backlogs, get_overview=node.broker.overview.get)
+    return await figures_of(metrics.scrape)
+
+
+async def test_largest_backlogs_have_series_and_the_rest_are_summed(tmp_path, monkeypatch):
+    monkeypatch.setattr(backlog_metrics, "ROWS_MAX", 2)
+    async with running_node(tmp_path) as node:
+        for name, count in {"a": 1, "b": 4, "c": 2, "d": 3, OTHER: 9}.items():
+            await node.broker.admin.create("queue", name, {}).wait()
+            await node.broker.publisher.publish(name, 0, batch_of(*[b"x"] * count), "test").wait()
+        found = await scrape(node)
+    shown = {key[1]: value for key, value in found.items() if key[0] == "queue_backlog_records"}
+    assert shown == {"b": 4, "d": 3, OTHER: 12}
+
+
+async def test_one_node_reports_a_queue_and_omits_it_while_a_partition_is_unavailable(tmp_path):
+    async with running_cluster(tmp_path) as cluster:
+        broker = cluster.node(1).broker
+        await retrying(lambda: broker.admin.create("queue", "orders", {"partitions": 3}))
+        await retrying(lambda: broker.admin.create("queue", "single", {"partitions": 3, "replicas": 1}))
+        for number in range(3):
+            await retrying(partial(broker.publisher.publish, "orders", number, batch_of(b"a", b"b"), "test"))
+
+        async def reports(key):
+            return [found[key] for node in cluster.nodes if key in (found := await scrape(node))]
+
+        async def expect(values, *key):
+            with trio.fail_after(60):
+                while await reports(key) != values:  # noqa: ASYNC110 - scrapes set no event
+                    await trio.sleep(0.05)
+
+        await expect([6], "queue_backlog_records", "orders")
+        await expect([0], "queue_backlog_records", "single")
+        await expect([0], "queue_oldest_message_age_seconds", "single")
+        await cluster.kill((await cluster.leader()).node_id)
+        await expect([1], "unavailable_partitions")
+        await expect([6], "queue_backlog_records", "orders")
+        assert await reports(("queue_backlog_records", "single")) == []
