@@ -6,6 +6,7 @@ One scrape runs at a time and its result is cached briefly, which makes frequent
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import Protocol
 
@@ -22,6 +23,7 @@ from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.replicas import Replicas
 from plait.version import __version__
+from plait.wire.errors import PlaitError
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
@@ -96,7 +98,7 @@ class MetricsCollector:
         replicas = await self._count_groups(page, node)
         await self._count_partitions(page, node, replicas)
         if self.cluster_source is not None and node.metadata.replica.ready:
-            with trio.move_on_after(CLUSTER_TIMEOUT_MS / 1_000):
+            with trio.move_on_after(CLUSTER_TIMEOUT_MS / 1_000), suppress(PlaitError):
                 await self.cluster_source(page)
 
     def _put_process(self, page: Page) -> None:
