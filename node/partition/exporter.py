@@ -10,13 +10,14 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec import msgpack
 
 from cluster.admission.rates import NS_PER_MS
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_origins import origin_of
+from node.partition.transfer_replica import TransferReplica
 from node.records.export_pages import PAGE_BATCHES, PAGE_BYTES, PAGE_FORMAT, Page, PageBatch
 from node.structures.ranges import Ranges, edges_of
 from plait.wire.errors import NotFound, Overloaded, StorageDamaged
@@ -24,9 +25,6 @@ from replication.machine.interface import Range
 from replication.machine.time_slice import TimeSlice
 from replication.storage.log import GroupLog
 from replication.storage.ranges import count_within
-
-if TYPE_CHECKING:
-    from node.partition.actor import Partition
 
 EXPORT_IDLE_MS = 60_000
 """How long a leader keeps an export that the client does not read."""
@@ -59,7 +57,7 @@ class _Export:
 class Exporter:
     __slots__ = ("_context", "_exports", "_is_expiring", "_log", "_partition")
 
-    def __init__(self, partition: Partition, context: PartitionContext, log: GroupLog) -> None:
+    def __init__(self, partition: TransferReplica, context: PartitionContext, log: GroupLog) -> None:
         self._partition = partition
         self._context = context
         self._log = log

@@ -7,14 +7,15 @@ the log lacks.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_origins import translate_origin
 from node.partition.leader import PartitionLeader
+from node.partition.transfer_replica import TransferReplica
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, encode_commands
 from node.records.export_pages import Page, PageBatch, decode_page
-from node.state.imported_state import decoder_of
+from node.state.handlers.imports import decoder_of
 from node.state.machine import PartitionState
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, Overloaded, PlaitError
@@ -23,16 +24,13 @@ from replication.machine.interface import Proposal, Role, RoleChange
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.actor import Promise
 
-if TYPE_CHECKING:
-    from node.partition.actor import Partition
-
 IMPORT_RETRY_MS = 200
 
 
 class Importer:
     __slots__ = ("_context", "_is_busy", "_partition")
 
-    def __init__(self, partition: Partition, context: PartitionContext) -> None:
+    def __init__(self, partition: TransferReplica, context: PartitionContext) -> None:
         self._partition = partition
         self._context = context
         self._is_busy = False

@@ -228,7 +228,7 @@ class Command(IntEnum):
     IMPORT_CHUNK = 261
     """(bytes): add to the exported snapshot."""
     IMPORT_FINISH = 262
-    """(): activate the exported snapshot (node/state/imported_state.py)."""
+    """(): activate the exported snapshot (node/state/handlers/imports.py)."""
 
 
 COMMANDS_SINCE: dict[int, int] = {

@@ -7,9 +7,9 @@ from inspect import signature
 from typing import Any
 
 from node.records.entries import Command
-from node.state import imported_state
 from node.state.handlers import (
     dead_letters,
+    imports,
     lease_expiry,
     leases,
     queues,
@@ -79,9 +79,9 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.SEEK: subscriptions.seek,
     Command.FILTER: subscriptions.apply_filter,
     Command.TOPIC_DEAD_LETTERED: subscriptions.dead_lettered,
-    Command.IMPORT_BEGIN: imported_state.begin,
-    Command.IMPORT_CHUNK: imported_state.add_chunk,
-    Command.IMPORT_FINISH: imported_state.finish,
+    Command.IMPORT_BEGIN: imports.begin,
+    Command.IMPORT_CHUNK: imports.add_chunk,
+    Command.IMPORT_FINISH: imports.finish,
     Command.ATTACH: usage.attach,
     Command.UNUSED: usage.unused,
     Command.TOUCH: usage.touch,

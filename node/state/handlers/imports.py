@@ -1,4 +1,4 @@
-"""Turns a snapshot from another cluster into this partition's state.
+"""The commands of an import, which turn a snapshot from another cluster into this partition's state.
 
 Whatever names the other cluster's producers, consumers, nodes, Raft groups or catalogue versions is dropped or
 replaced, because those ids mean something else here.
@@ -8,34 +8,50 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, Rules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
 from node.delivery.subscription import SharedSubscription
 from node.state.dead_letter_outbox import Outbox
+from node.state.dedup import DedupTable
 from node.state.forward_dedup import ForwardDedupTable
+from node.state.handlers.interface import State
 from node.state.import_progress import ImportProgress
 from node.state.producers import ProducerTable
 from node.state.redrive import Redrive
 from node.state.request_results import RequestResults
+from node.state.stream import StreamMarks
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 from node.state.transactions import Transactions
 from node.structures.ranges import normalize, subtract
 from replication.machine.interface import STEP_ITEMS, Steps, gather_steps, run_steps
 
-if TYPE_CHECKING:
-    from node.state.machine import PartitionState
+
+class Importable(State, Protocol):
+    """Implemented by `PartitionState`, which documents the members."""
+
+    is_queue: bool
+    log_time_ms: int
+    imported: ImportProgress
+    producers: ProducerTable
+    forward_dedup: ForwardDedupTable
+    dedup: DedupTable
+    stream_marks: StreamMarks
+
+    @classmethod
+    def restored(cls, snapshot: bytes) -> Steps[Importable]: ...
+    def adopt(self, other: Any) -> object: ...
 
 
 class SnapshotDecoder:
     """Decodes an imported snapshot once. A task runs it ahead, and IMPORT_FINISH runs whatever is left."""
 
-    def __init__(self, work: Steps[PartitionState]) -> None:
+    def __init__(self, work: Steps[Importable]) -> None:
         self._work = work
-        self._outcome: PartitionState | Exception | None = None
+        self._outcome: Importable | Exception | None = None
 
-    def steps(self) -> Steps[PartitionState | Exception]:
+    def steps(self) -> Steps[Importable | Exception]:
         while self._outcome is None:
             try:
                 next(self._work)
@@ -47,7 +63,7 @@ class SnapshotDecoder:
         return self._outcome
 
 
-def decoder_of(state: PartitionState) -> SnapshotDecoder:
+def decoder_of(state: Importable) -> SnapshotDecoder:
     progress = state.imported
     if progress.decoder is None:
         progress.decoder = SnapshotDecoder(_decode(state.restored, b"".join(progress.chunks), progress.end))
@@ -55,15 +71,15 @@ def decoder_of(state: PartitionState) -> SnapshotDecoder:
     return decoder
 
 
-def begin(state: PartitionState, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int) -> None:
+def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int) -> None:
     state.imported = ImportProgress(export_id, snapshot_bytes, is_active=True)
 
 
-def add_chunk(state: PartitionState, _: int, log_time_ms: int, chunk: bytes) -> None:
+def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes) -> None:
     state.imported.chunks.append(chunk)
 
 
-def finish(state: PartitionState, _: int, log_time_ms: int) -> None:
+def finish(state: Importable, _: int, log_time_ms: int) -> None:
     """Replace the state with the imported one, except for what follows this cluster's catalogue."""
     imported = run_steps(decoder_of(state).steps())
     if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
@@ -82,7 +98,7 @@ def finish(state: PartitionState, _: int, log_time_ms: int) -> None:
     state.adopt(imported)
 
 
-def _match_subscriptions(imported: PartitionState, state: PartitionState) -> None:
+def _match_subscriptions(imported: Importable, state: Importable) -> None:
     """Keep the subscriptions that exist here, under their ids. One without imported state gets every record."""
     exported, imported.topic_subscriptions = imported.topic_subscriptions, {}
     for name in exported:
@@ -97,9 +113,7 @@ def _match_subscriptions(imported: PartitionState, state: PartitionState) -> Non
         imported.transactions.reset_subscription(name)
 
 
-def _decode(
-    restored: Callable[[bytes], Steps[PartitionState]], snapshot: bytes, end: int
-) -> Steps[PartitionState]:
+def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end: int) -> Steps[Importable]:
     state = yield from restored(snapshot)
     if state.next_offset < end:
         raise ValueError(f"it ends at offset {state.next_offset}, before its batches")
@@ -117,7 +131,7 @@ def _decode(
     return state
 
 
-def _end_transactions(state: PartitionState) -> Steps[None]:
+def _end_transactions(state: Importable) -> Steps[None]:
     """Abort the open transactions, unless their commit had begun, and forget all producer fences."""
     exported = state.transactions
     for producer_id, each in sorted(exported.open.items()):
