@@ -18,10 +18,12 @@ from cluster.admission.rates import NS_PER_MS
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_origins import origin_of
 from node.partition.transfer_replica import TransferReplica
+from node.records.entries import HAS_ATTRIBUTES, batch_of, encode_batch, read_envelope
 from node.records.export_pages import PAGE_BATCHES, PAGE_BYTES, PAGE_FORMAT, Page, PageBatch
+from node.state.forward_dedup import NO_FORWARD_ID
 from node.structures.ranges import Ranges, edges_of
 from plait.wire.errors import NotFound, Overloaded, StorageDamaged
-from replication.machine.interface import Range
+from replication.machine.interface import Entry, Range
 from replication.machine.time_slice import TimeSlice
 from replication.storage.log import GroupLog
 from replication.storage.ranges import count_within
@@ -137,7 +139,9 @@ class Exporter:
                 if batches and (size_bytes > PAGE_BYTES or len(batches) == PAGE_BATCHES):
                     return batches, records, False
                 origin = origin_of(entry.payload, self._context) if self._partition.state.is_queue else None
-                batches.append(PageBatch(entry.base_offset, entry.record_count, bytes(entry.payload), origin))
+                batches.append(
+                    PageBatch(entry.base_offset, entry.record_count, _without_attributes(entry), origin)
+                )
                 records += count
             if size_bytes >= PAGE_BYTES:
                 return batches, records, False
@@ -180,6 +184,14 @@ class Exporter:
         del self._exports[export_id]
         self._partition.retention.release_pending = True
         self._partition.schedule_turn()
+
+
+def _without_attributes(entry: Entry) -> bytes:
+    """Drop the attributes, which the snapshot has, so that a page with the largest batch fits in a frame."""
+    envelope = read_envelope(entry.payload)
+    if envelope.flags & HAS_ATTRIBUTES:
+        return encode_batch(envelope.log_time_ms, NO_FORWARD_ID, [batch_of(entry.payload)])
+    return bytes(entry.payload)
 
 
 def _packed(ranges: Sequence[Range]) -> Ranges:

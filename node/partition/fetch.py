@@ -251,6 +251,8 @@ class FetchHandler:
             if entry.payload and not (may_be_removed and self._is_removed(entry, request.uncommitted)):
                 batches.append(batch_of(entry.payload))
             offset = entry.base_offset + entry.record_count
+        if offset == request.offset:  # the log may end in a gap whose batches are no longer on disk
+            offset = max(offset, min(state.compaction.next_kept(offset), committed))
         return Fetched(state.start_offset, state.last_stable_offset, offset, batches, state.next_offset)
 
     def _is_removed(self, entry: Entry, uncommitted: bool) -> bool:

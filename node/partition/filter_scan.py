@@ -43,6 +43,7 @@ class FilterScanner:
         clock: Clock,
         end: Callable[[], int],
         submit: Callable[[list[Any]], Promise[Any]],
+        next_kept: Callable[[int], int] = lambda offset: offset,
     ) -> None:
         """`end` returns the last stable offset. `submit` replicates [start, end, non-matching ranges]."""
         self._name = name
@@ -53,6 +54,7 @@ class FilterScanner:
         self._clock = clock
         self._end = end
         self._submit = submit
+        self._next_kept = next_kept
         self._active = False
         self._running = False
 
@@ -107,6 +109,6 @@ class FilterScanner:
                 if high >= first:
                     extend(unmatched, max(low, first), high)
             offset = entry.base_offset + entry.record_count
-        if offset <= first:
+        if offset <= first and (offset := min(self._next_kept(first), end)) <= first:  # it may end in a gap
             raise StorageDamaged(f"{self._name} has no record at offset {first} on disk")
         return offset, unmatched

@@ -110,6 +110,11 @@ class CompactionState:
             found.append(last + 1)
         return Ranges(found)
 
+    def next_kept(self, offset: int) -> int:
+        """Return the first offset at or after `offset` that is not in a gap."""
+        at = bisect_right(self._edges, offset)
+        return self._edges[at] if at % 2 else offset
+
     def count_overlapping(self, first: int, last: int) -> int:
         """Count the ranges removed by compaction that overlap first..last."""
         return count_overlapping_edges(self._edges, first, last)

@@ -28,8 +28,13 @@ def test_stream_keeps_ids_gaps_and_groups(broker, client, key):
         async with plait.connect(broker.ready["native"]) as native:
             await native.topic(target)
             await copy(native, key, target)
-            with anyio.fail_after(8):
-                return [each.offset async for each in (await native.topic(target)).read(to_end=True)]
+            topic = await native.topic(target)
+            with anyio.fail_after(60):
+                await topic.create_subscription("none", from_="beginning", filter=plait.Filter({"a": "1"}))
+                async with topic.subscribe("none", shared=True):
+                    while any(each.get("backlog_records") for each in await topic.subscriptions()):  # noqa: ASYNC110
+                        await anyio.sleep(0.02)
+                return [each.offset async for each in topic.read(to_end=True)]
 
     assert anyio.run(transfer) == [1, 2, 3, 5, 6]
     assert describe(client, target) == describe(client, key)
