@@ -293,3 +293,25 @@ async def test_compacted_topic_keeps_its_gaps(plait_broker):
         await copy(client, "source", "target")
         assert await contents(target) == await contents(source)
         assert [each[0] for each in await contents(target)] == [27, 28, 29]
+
+
+@in_virtual_time
+async def test_messages_in_a_blocked_redrive_or_exchange_are_not_lost(plait_broker):
+    async with plait_broker.connect(namespace="") as client:
+        blocked, dead = await client.queue("blocked"), await client.queue("dead")
+        await import_page(connection_of(client), "blocked", 0, (await export(client, "dead"))[0], hold=True)
+        for name, queue in (("old", blocked), ("new", dead)):
+            await (await client.exchange(name, "fanout")).bind(queue)
+        source = await client.queue("source", dead_letter_exchange="old")
+        target = await client.queue("target", dead_letter_exchange="new")
+        await source.publish(b"routed")
+        async with source.consume() as consumer:
+            await (await anext(consumer)).reject()
+        await source.publish(b"redriven")
+        await source.redrive(to="blocked", wait=False)
+        await anyio.sleep(2)
+        assert (await source.redrive_status()).waiting == {"blocked": 1}
+        await copy(client, "source", "target")
+        for queue, value in ((target, b"redriven"), (dead, b"routed")):
+            async with queue.consume() as consumer:
+                assert await drain(consumer) == [(value, 1)]
