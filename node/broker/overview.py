@@ -31,6 +31,8 @@ CHANNEL = "overview"
 """Peer channel. A node of an older version refuses it, and is listed as missing."""
 PEER_TIMEOUT_MS = 2_000
 CACHE_MS = 1_000
+CACHE_NS_PER_PARTITION = 600_000
+"""About ten times the CPU cost of a partition, so a large cluster caches longer instead of working more."""
 
 
 class ClusterOverview:
@@ -57,11 +59,11 @@ class ClusterOverview:
         self._local = LeaderReports(metadata.catalogue, replicas, peers, clock, metadata.node_id)
         self._lock = trio.Lock()
         self._cached: Overview | None = None
-        self._cached_ns = 0
+        self._expires_ns = 0
         peers.serve(CHANNEL, self._serve)
 
     def get(self) -> Promise[Overview]:
-        """Return an overview that is at most about CACHE_MS old."""
+        """Return the overview, which is cached for CACHE_MS or longer."""
         return spawn_request(self._tasks, "overview", self._get())
 
     def connections(self) -> Promise[list[ConnectionInfo]]:
@@ -89,9 +91,11 @@ class ClusterOverview:
 
     async def _get(self) -> Overview:
         async with self._lock:
-            if self._cached is None or self.clock.monotonic_ns() - self._cached_ns >= CACHE_MS * 1_000_000:
+            if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
                 self._cached = await self._collect()
-                self._cached_ns = self.clock.monotonic_ns()
+                partitions = sum(each.partitions for each in self._cached.destinations)
+                cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
+                self._expires_ns = self.clock.monotonic_ns() + cache_ns
             return self._cached
 
     async def _collect(self) -> Overview:
