@@ -1,0 +1,36 @@
+// Modal dialogs. The browser traps the focus, closes them on Escape and restores the focus afterwards.
+import { useSubmit } from "../lib/requests.js";
+import { html, useLayoutEffect, useRef } from "../lib/preact.js";
+import { Failure } from "./failure.js";
+
+export function Dialog({ title, wide, onClose, children }) {
+  const element = useRef();
+  useLayoutEffect(() => {
+    const dialog = element.current;
+    dialog.showModal();
+    return () => dialog.close();
+  }, []);
+  return html`
+    <dialog ref=${element} class=${wide ? "wide" : null} aria-label=${title} onClose=${onClose}>
+      <div class="stack"><h2>${title}</h2>${children}</div>
+    </dialog>`;
+}
+
+/** A form that passes its fields to `action`. It closes on success, and shows the error otherwise. */
+export function FormDialog({ title, verb, destructive, action, onClose, children }) {
+  const { submit, busy, error } = useSubmit(async (fields) => {
+    await action(fields);
+    onClose();
+  });
+  return html`
+    <${Dialog} title=${title} onClose=${onClose}>
+      <form class="stack" onSubmit=${submit}>
+        ${children}
+        <${Failure} error=${error} />
+        <div class="row end">
+          <button type="button" onClick=${onClose}>Cancel</button>
+          <button class="primary ${destructive ? "bad" : ""}" disabled=${busy}>${verb}</button>
+        </div>
+      </form>
+    <//>`;
+}

@@ -1,0 +1,63 @@
+// A list that the server searches, sorts and pages, so its cost does not grow with the number of queues.
+import { apiUrl } from "../lib/api.js";
+import { count } from "../lib/format.js";
+import { html, useEffect, useRef, useState } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { currentRoute, setQuery } from "../lib/router.js";
+import { useRowRates } from "../lib/series.js";
+import { PageHeader } from "./basics.js";
+import { Loaded } from "./failure.js";
+import { Table } from "./table.js";
+
+const PAGE_ROWS = 50;
+const TYPING_PAUSE_MS = 150;
+
+function Search({ name, value }) {
+  const [typed, setTyped] = useState(value);
+  const timer = useRef();
+  useEffect(() => {
+    if (!timer.current) setTyped(value);
+  }, [value]);
+  useEffect(() => () => clearTimeout(timer.current), []);
+  function onInput({ target }) {
+    setTyped(target.value);
+    clearTimeout(timer.current);
+    timer.current = setTimeout(() => {
+      timer.current = null;
+      setQuery({ q: target.value, offset: null });
+    }, TYPING_PAUSE_MS);
+  }
+  return html`<input type="search" aria-label="Search" placeholder="Search ${name} (press /)" value=${typed} onInput=${onInput} />`;
+}
+
+function Pager({ page: { offset, items, total } }) {
+  const end = offset + items.length;
+  const go = (to) => () => setQuery({ offset: to > 0 ? to : null });
+  return html`
+    <footer class="row">
+      <span>${items.length ? `${count(offset + 1)}–${count(end)}` : 0} of ${count(total)}</span>
+      <button class="push" disabled=${!offset} onClick=${go(Math.min(offset, total) - PAGE_ROWS)}>Previous</button>
+      <button disabled=${end >= total} onClick=${go(end)}>Next</button>
+    </footer>`;
+}
+
+/** The page for the API's list `name`. */
+export function ListPage({ name, title, columns, empty, canBeStuck }) {
+  const { q = "", sort, offset, stuck } = currentRoute().query;
+  const resource = useResource(apiUrl([name], { q, sort, offset, stuck, limit: PAGE_ROWS }));
+  const rows = useRowRates(resource.data);
+  const toggleStuck = ({ target }) => setQuery({ stuck: target.checked || null, offset: null });
+  return html`
+    <${PageHeader} title=${title}>
+      ${canBeStuck && html`<label class="inline"><input type="checkbox" checked=${!!stuck} onChange=${toggleStuck} />Only stuck</label>`}
+      <${Search} name=${name} value=${q} />
+    <//>
+    <${Loaded} resource=${resource}>
+      ${(page) => html`
+        <section class="card list">
+          <${Table} columns=${columns} rows=${rows} empty=${q || stuck || page.total ? `No ${name} match.` : empty}
+            sort=${sort} onSort=${(field) => setQuery({ sort: field, offset: null })} />
+          ${page.total > 0 && html`<${Pager} page=${page} />`}
+        </section>`}
+    <//>`;
+}

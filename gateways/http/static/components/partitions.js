@@ -1,0 +1,26 @@
+// The partitions of a queue or topic, with the health of their replicas.
+import { size, text } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { Badge, Card } from "./basics.js";
+import { numberColumn, Table } from "./table.js";
+
+function replicas(partition) {
+  return partition.replicas.map((node) => {
+    if (node === partition.leader) return html`<${Badge} tone="good">${node} leader<//>`;
+    if (partition.caught_up.includes(node)) return html`<${Badge}>${node} in sync<//>`;
+    return html`<${Badge} tone="warning">${node} behind<//>`;
+  });
+}
+
+const COLUMNS = [
+  { title: "Partition", cell: (row) => row.partition },
+  { title: "Replicas by node", cell: replicas },
+  numberColumn("First offset", "start"),
+  numberColumn("Next offset", "end"),
+  numberColumn("Messages", "backlog_records"),
+  numberColumn("Size", "backlog_bytes", size),
+  { title: "Problem", cell: (row) => html`<span title=${row.failure}>${text(row.failure || row.dead_letters_problem)}</span>` },
+];
+
+export const Partitions = ({ partitions }) =>
+  partitions && html`<${Card} title="Partitions"><${Table} columns=${COLUMNS} rows=${partitions} /><//>`;

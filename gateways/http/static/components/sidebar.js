@@ -1,0 +1,46 @@
+// Navigation, the namespace and theme selectors, and the logged-in user.
+import { logOut } from "../lib/api.js";
+import { label } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { href } from "../lib/router.js";
+import { currentTheme, setTheme } from "../lib/theme.js";
+import { Field } from "./basics.js";
+
+const SECTIONS = {
+  overview: "Overview",
+  queues: "Queues",
+  topics: "Topics",
+  subscriptions: "Subscriptions",
+  groups: "Consumer groups",
+  exchanges: "Exchanges",
+  connections: "Connections",
+  nodes: "Nodes",
+};
+
+export const Brand = () => html`<div class="brand"><img src="/static/logo.svg" width="28" height="28" alt="" />Plait</div>`;
+
+function Namespaces({ names, current, section }) {
+  const open = ({ target }) => location.assign(href([section], { namespace: target.value }));
+  const options = [...new Set(["", ...names, current])].map((name) => html`<option value=${name}>${name || "(default)"}</option>`);
+  return options.length > 1 && html`<${Field} name="Namespace"><select value=${current} onChange=${open}>${options}</select><//>`;
+}
+
+export function Sidebar({ session, route: { path, query } }) {
+  const section = path[2] ?? path[0] ?? "overview";
+  const link = ([name, title]) => html`<a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>`;
+  return html`
+    <aside class="sidebar">
+      <${Brand} />
+      <nav aria-label="Main">${Object.entries(SECTIONS).map(link)}</nav>
+      <footer>
+        <${Namespaces} names=${session.namespaces} current=${query.namespace ?? ""} section=${section} />
+        <${Field} name="Theme">
+          <select value=${currentTheme()} onChange=${({ target }) => setTheme(target.value)}>
+            ${["system", "light", "dark"].map((theme) => html`<option value=${theme}>${label(theme)}</option>`)}
+          </select>
+        <//>
+        ${session.user && html`<div class="row">${session.user}<button class="link push" onClick=${logOut}>Log out</button></div>`}
+        <div>Plait ${session.version}, node ${session.node}</div>
+      </footer>
+    </aside>`;
+}

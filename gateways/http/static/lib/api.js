@@ -1,0 +1,60 @@
+// Client for the JSON API, which docs/reference/http-api.md describes.
+import { address, currentRoute } from "./router.js";
+
+// The token is not a cookie, because browsers send cookies to every port of a host.
+const TOKEN_KEY = "plait.token";
+const TIMEOUT_MS = 30_000;
+
+/** Dispatched on `window` when the login may have changed. */
+export const SESSION_CHANGED = "plait:session";
+/** Dispatched on `window` after a successful action, so that pages refresh at once. */
+export const DATA_CHANGED = "plait:data";
+
+/** `code` is the API's error code, or "unreachable" if there was no response. */
+export class ApiError extends Error {
+  constructor(code, message) {
+    super(message);
+    this.code = code;
+  }
+}
+
+export const apiUrl = (path, query) => `/api/v1/${address(path, { namespace: currentRoute().query.namespace, ...query })}`;
+
+export async function request(method, url, body) {
+  const token = sessionStorage.getItem(TOKEN_KEY);
+  const headers = { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) };
+  let response, result;
+  try {
+    response = await fetch(url, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) });
+    result = await response.json();
+  } catch {
+    const outcome = method === "GET" ? "Retrying." : "The request may or may not have taken effect.";
+    throw new ApiError("unreachable", `No response from the API at ${location.host}. ${outcome}`);
+  }
+  if (response.status === 401 && token) setToken(null);
+  if (!response.ok) throw new ApiError(result.code ?? "failed", result.error ?? `HTTP status ${response.status}`);
+  return result;
+}
+
+export async function act(path, body = {}, method = "POST") {
+  const result = await request(method, apiUrl(path), body);
+  dispatchEvent(new Event(DATA_CHANGED));
+  return result;
+}
+
+function setToken(token) {
+  if (token) sessionStorage.setItem(TOKEN_KEY, token);
+  else sessionStorage.removeItem(TOKEN_KEY);
+  dispatchEvent(new Event(SESSION_CHANGED));
+}
+
+export const SESSION_URL = "/api/v1/session";
+
+export async function logIn(user, password) {
+  setToken((await request("POST", SESSION_URL, { user, password })).token);
+}
+
+export async function logOut() {
+  await request("DELETE", SESSION_URL, {}).catch(() => {}); // Forget the token even if the broker is down.
+  setToken(null);
+}

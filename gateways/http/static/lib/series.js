@@ -1,0 +1,46 @@
+// Rates and chart history. The API reports cumulative counts, and the browser keeps the samples.
+import { useRef } from "./preact.js";
+
+const HISTORY_MS = 10 * 60_000;
+const SERIES_MAX = 50;
+const history = new Map();
+
+const isIncomplete = (sample) => sample.unavailable_partitions > 0 || sample.complete === false;
+
+/** Messages per second between two samples. Unknown if either lacks a partition's counts. */
+function rates(before, after) {
+  if (!before || isIncomplete(before) || isIncomplete(after)) return {};
+  const seconds = (after.time_ms - before.time_ms) / 1000;
+  const rate = (field) => (field in after ? Math.max(0, after[field] - before[field]) / seconds : null);
+  return { publish_rate: rate("published"), consume_rate: rate("consumed") };
+}
+
+/** Add a sample to the series `key`, and return its points. The array is new only if a point was added. */
+export function record(key, sample) {
+  let points = history.get(key) ?? [];
+  const last = points.at(-1);
+  if (!last || sample.time_ms > last.time_ms) {
+    const figures = Object.fromEntries(Object.entries(sample).filter(([, value]) => typeof value !== "object"));
+    const unknown = isIncomplete(sample) && { backlog: null, lag: null, leased: null };
+    points = points.filter((point) => point.time_ms > sample.time_ms - HISTORY_MS);
+    points.push({ ...figures, ...rates(last, sample), ...unknown });
+  }
+  history.delete(key); // A Map keeps insertion order, so the least recently used series comes first.
+  history.set(key, points);
+  if (history.size > SERIES_MAX) history.delete(history.keys().next().value);
+  return points;
+}
+
+/** The rows of a page of a list, with their rates since the previous refresh. */
+export function useRowRates(page) {
+  const seen = useRef(new Map());
+  const identity = (row) => JSON.stringify([row.topic, row.kind, row.name]);
+  const rows = (page?.items ?? []).map((item) => {
+    const row = { ...item, time_ms: page.time_ms };
+    const before = seen.current.get(identity(row));
+    if (before?.time_ms !== row.time_ms) return { ...row, ...rates(before, row) };
+    return { ...before, ...row };
+  });
+  seen.current = new Map(rows.map((row) => [identity(row), row]));
+  return rows;
+}

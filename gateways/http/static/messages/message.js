@@ -1,0 +1,76 @@
+// One message: its content and, in a queue or shared subscription, its history.
+import { Facts } from "../components/basics.js";
+import { Dialog } from "../components/dialog.js";
+import { Loaded } from "../components/failure.js";
+import { apiUrl } from "../lib/api.js";
+import { label, time } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { Body, Inline } from "./bytes.js";
+
+const EVENTS = {
+  leased: "Delivered",
+  acked: "Acknowledged",
+  returned: "Requeued",
+  "lease-ended": "Lease expired",
+  "consumer-gone": "Consumer disconnected",
+  "given-up": "Dead-lettering started",
+  "taken-back": "Redrive started",
+  stayed: "Redrive cancelled",
+  sought: "Subscription moved by a seek",
+};
+
+function Event({ event }) {
+  const details = [
+    event.consumer && `consumer ${event.consumer}`,
+    event.deliveries && `delivery ${event.deliveries}`,
+    event.until_ms && `until ${time(event.until_ms)}`,
+    event.queue && `to ${event.queue}`,
+    event.why,
+  ];
+  return html`
+    <li>
+      <b>${EVENTS[event.what] ?? label(event.what)}</b> <span class="muted">${time(event.at_ms)}</span>
+      <div class="muted">${details.filter(Boolean).join(", ")}</div>
+    </li>`;
+}
+
+function History({ trace }) {
+  const published = trace.published_ms ? [{ what: "published", at_ms: trace.published_ms }] : [];
+  const since = Math.max(trace.known_since_ms, trace.acks_since_ms);
+  return html`
+    <h3>History</h3>
+    <ol class="timeline" aria-label="History">${[...published, ...trace.events].map((event) => html`<${Event} event=${event} />`)}</ol>
+    ${since > (trace.published_ms ?? 0) && html`<p class="muted">Events before ${time(since)} may be missing.</p>`}`;
+}
+
+function Content({ message }) {
+  const headers = message.headers.map(({ name, value }) => [name, html`<${Inline} bytes=${value} whole />`]);
+  return html`
+    ${headers.length > 0 && html`<h3>Headers</h3><${Facts} items=${headers} />`}
+    ${message.value
+      ? html`<${Body} bytes=${message.value} fileName="message-${message.partition}-${message.offset}.bin" />`
+      : html`<p class="muted">The body is null.</p>`}`;
+}
+
+/** `id` is "PARTITION:OFFSET". */
+export function MessageDialog({ source, id, onClose }) {
+  const resource = useResource(apiUrl([...source, "messages", ...id.split(":")]), { everyMs: 0 });
+  const facts = ({ message, state }) => [
+    ["State", state && label(state)],
+    ["Timestamp", message && time(message.timestamp_ms)],
+    ["Key", message?.key && html`<${Inline} bytes=${message.key} whole />`],
+    ["Deliveries", message?.deliveries],
+    ["Expires", message?.expires_at_ms && time(message.expires_at_ms)],
+  ];
+  return html`
+    <${Dialog} title="Message ${id}" wide onClose=${onClose}>
+      <${Loaded} resource=${resource}>
+        ${(found) => html`
+          <${Facts} items=${facts(found)} />
+          ${found.message ? html`<${Content} message=${found.message} />` : html`<p class="muted">The content is not available.</p>`}
+          ${found.events && html`<${History} trace=${found} />`}`}
+      <//>
+      <div class="row end"><button onClick=${onClose}>Close</button></div>
+    <//>`;
+}

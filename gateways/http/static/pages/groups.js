@@ -1,0 +1,54 @@
+// The list of native and Kafka consumer groups, and one group.
+import { Card, Link, PageHeader, Stats } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { nameColumn, topicColumn } from "../components/columns.js";
+import { Failure, Loaded } from "../components/failure.js";
+import { ListPage } from "../components/list.js";
+import { numberColumn, Table } from "../components/table.js";
+import { apiUrl } from "../lib/api.js";
+import { count, protocol, text } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { record } from "../lib/series.js";
+
+const COLUMNS = [
+  nameColumn("groups"),
+  { title: "Protocol", sort: "protocol", cell: (row) => protocol(row.protocol) },
+  { title: "State", sort: "state", cell: (row) => text(row.state) },
+  { title: "Topics", cell: (row) => text(row.topics.join(", ")) },
+  numberColumn("Members", "members"),
+  numberColumn("Lag", "lag"),
+];
+
+const OFFSET_COLUMNS = [
+  topicColumn,
+  { title: "Partition", cell: (row) => row.partition },
+  numberColumn("Committed offset", "committed", (offset) => count(offset < 0 ? null : offset)),
+  numberColumn("End offset", "end"),
+  numberColumn("Lag", "lag"),
+];
+
+export const Groups = () => html`
+  <${ListPage} name="groups" title="Consumer groups" columns=${COLUMNS}
+    empty="No consumer groups yet. Redis groups are listed under Subscriptions." />`;
+
+function Details({ group, points }) {
+  const stats = [
+    ["Lag", count(group.lag)],
+    ["Members", count(group.members)],
+    ["State", text(group.state)],
+    ["Protocol", protocol(group.protocol)],
+  ];
+  return html`
+    <${Failure} error=${group.detail_error} />
+    <${Stats} items=${stats} />
+    <${Chart} title="Lag" points=${points} lines=${{ lag: "Lag" }} />
+    ${group.offsets && html`<${Card} title="Offsets"><${Table} columns=${OFFSET_COLUMNS} rows=${group.offsets} empty="No committed offsets." /><//>`}`;
+}
+
+export function Group({ path }) {
+  const resource = useResource(apiUrl(path));
+  return html`
+    <${PageHeader} title=${path[1]} parent=${html`<${Link} to=${["groups"]}>Consumer groups<//>`} />
+    <${Loaded} resource=${resource}>${(group) => html`<${Details} group=${group} points=${record(resource.url, group)} />`}<//>`;
+}

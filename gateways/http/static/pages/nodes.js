@@ -1,0 +1,68 @@
+// The nodes of the cluster and the health of their replicas.
+import { Badge, Card, Notice, PageHeader, Stats } from "../components/basics.js";
+import { Loaded } from "../components/failure.js";
+import { numberColumn, Table } from "../components/table.js";
+import { apiUrl } from "../lib/api.js";
+import { count, duration, label, plural, size, text } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+
+const LAGGING_ROWS_MAX = 100;
+
+function state(node) {
+  if (!node.heard) return html`<${Badge} tone="bad">Unreachable<//>`;
+  if (node.not_ready?.length) return html`<${Badge} tone="warning">Not ready<//>`;
+  return html`<${Badge} tone=${node.state === "active" ? "good" : "neutral"}>${label(node.state)}<//>`;
+}
+
+const NODE_COLUMNS = [
+  { title: "Node", cell: (row) => html`<b>${row.node}</b> ${row.name}` },
+  { title: "State", cell: state },
+  { title: "Address", cell: (row) => text(row.native) },
+  { title: "Rack", cell: (row) => text(row.rack) },
+  numberColumn("Leads", "leads"),
+  numberColumn("Replicas", "replicas"),
+  numberColumn("Memory", "memory_bytes", size),
+  numberColumn("Free disk", "disk_free_bytes", size),
+  numberColumn("Uptime", "uptime_s", (seconds) => duration(seconds && seconds * 1000)),
+  { title: "Version", cell: (row) => text(row.version) },
+];
+
+const LAGGING_COLUMNS = [
+  { title: "Partition", cell: (row) => row.partition },
+  { title: "Replica", cell: (row) => `node ${row.node}` },
+  { title: "Leader", cell: (row) => `node ${row.leader}` },
+  numberColumn("Entries behind", "lag_entries"),
+];
+
+const Problems = ({ node }) => html`
+  ${node.not_ready?.map((reason) => html`<${Notice} tone="warning" title="Node ${node.node} is not ready">${reason}<//>`)}
+  ${node.fenced > 0 && html`<${Notice} tone="bad" title="Node ${node.node}">${plural(node.fenced, "replica")} damaged or failed. See the node's log.<//>`}`;
+
+function Cluster({ status: { nodes, catalogue_leader: leader } }) {
+  const total = (field) => nodes.reduce((sum, node) => sum + (node[field] ?? 0), 0);
+  const responding = nodes.filter((node) => node.heard).length;
+  const lagging = nodes.flatMap((node) => (node.lagging ?? []).map((replica) => ({ ...replica, leader: node.node })));
+  const stats = [
+    ["Nodes responding", `${responding} of ${nodes.length}`, responding < nodes.length ? "bad" : "good"],
+    ["Catalogue leader", leader ? `node ${leader}` : "none", leader ? null : "bad"],
+    ["Replicas", count(total("replicas"))],
+    ["Under-replicated partitions", count(total("under_replicated")), total("under_replicated") ? "warning" : null],
+    ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
+  ];
+  return html`
+    ${nodes.map((node) => html`<${Problems} node=${node} />`)}
+    <${Stats} items=${stats} />
+    <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
+    <${Card} title="Lagging replicas">
+      <${Table} columns=${LAGGING_COLUMNS} rows=${lagging.slice(0, LAGGING_ROWS_MAX)} empty="No leader reports a lagging replica." />
+      ${lagging.length > LAGGING_ROWS_MAX && html`<footer>${LAGGING_ROWS_MAX} of ${count(lagging.length)}</footer>`}
+    <//>`;
+}
+
+export function Nodes() {
+  const resource = useResource(apiUrl(["nodes"]));
+  return html`
+    <${PageHeader} title="Nodes">${resource.data && html`<span class="muted">Cluster ${resource.data.cluster_id}</span>`}<//>
+    <${Loaded} resource=${resource}>${(status) => html`<${Cluster} status=${status} />`}<//>`;
+}

@@ -1,0 +1,62 @@
+// The start page: totals, live charts, and the queues and subscriptions that need attention.
+import { Card, Link, Notice, PageHeader, Stats } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { QUEUE_COLUMNS, SUBSCRIPTION_COLUMNS } from "../components/columns.js";
+import { Loaded } from "../components/failure.js";
+import { Table } from "../components/table.js";
+import { apiUrl } from "../lib/api.js";
+import { count, plural, rate, size } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { record, useRowRates } from "../lib/series.js";
+
+const TOP_ROWS = 5;
+
+function Health({ totals: { missing_nodes: missing, unavailable_partitions: down, under_replicated_partitions: behind } }) {
+  const problems = [
+    missing.length && `No response from ${missing.length === 1 ? "node" : "nodes"} ${missing.join(", ")}.`,
+    down && `${plural(down, "partition")} unavailable, so the totals are incomplete.`,
+    behind && `${plural(behind, "partition")} under-replicated.`,
+  ].filter(Boolean);
+  if (!problems.length) return null;
+  return html`
+    <${Notice} tone=${down ? "bad" : "warning"} title="Cluster degraded">${problems.join(" ")} <${Link} to=${["nodes"]}>See the nodes<//><//>`;
+}
+
+function Largest({ name, title, columns, total }) {
+  const resource = useResource(apiUrl([name], { sort: "-backlog", limit: TOP_ROWS }));
+  const rows = useRowRates(resource.data);
+  const all = html`<span class="push"><${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${count(total)}<//></span>`;
+  return html`
+    <${Card} title=${title} tools=${all}>
+      <${Table} columns=${columns} rows=${rows} empty=${resource.data ? `No ${name} yet.` : (resource.error?.message ?? "Loading…")} />
+    <//>`;
+}
+
+function Totals({ totals, points }) {
+  const stats = [
+    ["Published", rate(points.at(-1).publish_rate)],
+    ["Consumed", rate(points.at(-1).consume_rate)],
+    ["Queue backlog", count(totals.backlog)],
+    ["Subscription lag", count(totals.lag)],
+    ["Consumers", count(totals.consumers)],
+    ["Stored", size(totals.size_bytes)],
+    ["Stuck", count(totals.stuck), totals.stuck ? "warning" : "good"],
+  ];
+  return html`
+    <${Health} totals=${totals} />
+    <${Stats} items=${stats} />
+    <div class="columns">
+      <${Chart} title="Message rates" points=${points} format=${rate} lines=${{ publish_rate: "Published", consume_rate: "Consumed" }} />
+      <${Chart} title="Backlog and lag" points=${points} lines=${{ backlog: "Queues", lag: "Subscriptions" }} />
+    </div>
+    <${Largest} name="queues" title="Queues by backlog" columns=${QUEUE_COLUMNS} total=${totals.queues} />
+    <${Largest} name="subscriptions" title="Subscriptions by lag" columns=${SUBSCRIPTION_COLUMNS} total=${totals.subscriptions} />`;
+}
+
+export function Overview() {
+  const resource = useResource(apiUrl(["overview"]));
+  return html`
+    <${PageHeader} title="Overview" />
+    <${Loaded} resource=${resource}>${(totals) => html`<${Totals} totals=${totals} points=${record(resource.url, totals)} />`}<//>`;
+}

@@ -1,0 +1,63 @@
+// The list of queues, and one queue.
+import { ActionHeader } from "../actions/actions.js";
+import { pauseOrResume } from "../actions/pause.js";
+import { publish } from "../actions/publish.js";
+import { purge } from "../actions/purge.js";
+import { redrive, RedriveProgress } from "../actions/redrive.js";
+import { Link, Stats, Tabs } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { QUEUE_COLUMNS } from "../components/columns.js";
+import { Failure, Loaded } from "../components/failure.js";
+import { ListPage } from "../components/list.js";
+import { Partitions } from "../components/partitions.js";
+import { Discarded, Settings } from "../components/settings.js";
+import { StuckReasons } from "../components/status.js";
+import { apiUrl } from "../lib/api.js";
+import { count, duration, rate, size } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { record } from "../lib/series.js";
+import { MessageBrowser } from "../messages/browser.js";
+import { Leases } from "../messages/leases.js";
+
+const TABS = { activity: "Activity", messages: "Messages", leases: "In flight", settings: "Settings" };
+
+export const Queues = () => html`
+  <${ListPage} name="queues" title="Queues" columns=${QUEUE_COLUMNS} canBeStuck
+    empty=${html`No queues yet. Create one with <code>plait queue create NAME</code>.`} />`;
+
+function Details({ path, queue, points, tab }) {
+  const stats = [
+    ["Backlog", count(queue.backlog)],
+    ["In flight", count(queue.leased)],
+    ["Consumers", count(queue.consumers)],
+    ["Oldest message", duration(queue.oldest_age_ms || null)],
+    ["Size", size(queue.size_bytes)],
+  ];
+  return html`
+    <${StuckReasons} reasons=${queue.stuck} />
+    <${Failure} error=${queue.detail_error} />
+    ${queue.rights.includes("read") && html`<${RedriveProgress} path=${path} />`}
+    <${Stats} items=${stats} />
+    <${Tabs} path=${path} tabs=${TABS} current=${tab} />
+    ${tab === "activity" && html`
+      <div class="columns">
+        <${Chart} title="Message rates" points=${points} format=${rate} lines=${{ publish_rate: "Published", consume_rate: "Consumed" }} />
+        <${Chart} title="Backlog" points=${points} lines=${{ backlog: "Backlog", leased: "In flight" }} />
+      </div>
+      <${Partitions} partitions=${queue.partitions_detail} />
+      <${Discarded} counts=${queue.discarded} />`}
+    ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
+    ${tab === "leases" && html`<${Leases} source=${path} />`}
+    ${tab === "settings" && html`<${Settings} values=${queue.settings} />`}`;
+}
+
+export function Queue({ path, query: { tab = "activity" } }) {
+  const resource = useResource(apiUrl(path));
+  const actions = [publish, pauseOrResume(resource.data?.paused), redrive, purge];
+  return html`
+    <${ActionHeader} title=${path[1]} parent=${html`<${Link} to=${["queues"]}>Queues<//>`} path=${path} target=${resource.data} actions=${actions} />
+    <${Loaded} resource=${resource}>
+      ${(queue) => html`<${Details} path=${path} queue=${queue} points=${record(resource.url, queue)} tab=${tab} />`}
+    <//>`;
+}

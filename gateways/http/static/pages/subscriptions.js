@@ -1,0 +1,61 @@
+// The list of subscriptions of all kinds, and one subscription.
+import { ActionHeader } from "../actions/actions.js";
+import { pauseOrResume } from "../actions/pause.js";
+import { Link, Stats, Tabs } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { SUBSCRIPTION_COLUMNS, SUBSCRIPTION_KINDS } from "../components/columns.js";
+import { Failure, Loaded } from "../components/failure.js";
+import { ListPage } from "../components/list.js";
+import { Discarded, Settings } from "../components/settings.js";
+import { StuckReasons } from "../components/status.js";
+import { apiUrl } from "../lib/api.js";
+import { count, duration, rate } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { record } from "../lib/series.js";
+import { MessageBrowser } from "../messages/browser.js";
+import { Leases } from "../messages/leases.js";
+
+const SHARED_TABS = { activity: "Activity", messages: "Messages", leases: "In flight", settings: "Settings" };
+
+export const Subscriptions = () => html`
+  <${ListPage} name="subscriptions" title="Subscriptions" columns=${SUBSCRIPTION_COLUMNS} canBeStuck
+    empty="No subscriptions yet. They appear when a client subscribes to a topic." />`;
+
+function Details({ path, subscription, points, tab }) {
+  const { kind, detail } = subscription;
+  const stats = [
+    ["Lag", count(subscription.backlog)],
+    ["In flight", count(subscription.leased)],
+    ["Consumers", count(subscription.consumers)],
+    ["Oldest message", duration(subscription.oldest_age_ms || null)],
+    ["Kind", SUBSCRIPTION_KINDS[kind]],
+  ];
+  return html`
+    <${StuckReasons} reasons=${subscription.stuck} />
+    <${Failure} error=${subscription.detail_error} />
+    <${Stats} items=${stats} />
+    ${kind === "shared" && html`<${Tabs} path=${path} query=${{ kind }} tabs=${SHARED_TABS} current=${tab} />`}
+    ${tab === "activity" && html`
+      <div class="columns">
+        <${Chart} title="Message rate" points=${points} format=${rate} lines=${{ consume_rate: "Consumed" }} />
+        <${Chart} title="Lag" points=${points} lines=${{ backlog: "Lag", leased: "In flight" }} />
+      </div>
+      <${Discarded} counts=${detail?.discarded} />
+      ${["group", "stream"].includes(kind) && html`<p><${Link} to=${["groups", subscription.name]}>Offsets and lag by partition<//></p>`}`}
+    ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
+    ${tab === "leases" && html`<${Leases} source=${path} />`}
+    ${tab === "settings" && html`<${Settings} values=${detail?.settings} />`}`;
+}
+
+export function Subscription({ path, query: { kind, tab = "activity" } }) {
+  const resource = useResource(apiUrl(path, { kind }));
+  const { data } = resource;
+  const actions = data?.kind === "shared" ? [pauseOrResume(data.detail?.settings?.paused)] : [];
+  const parent = html`<${Link} to=${["topics"]}>Topics<//> / <${Link} to=${path.slice(0, 2)} />`;
+  return html`
+    <${ActionHeader} title=${path[3]} parent=${parent} path=${path} target=${data} actions=${actions} />
+    <${Loaded} resource=${resource}>
+      ${(found) => html`<${Details} path=${path} subscription=${found} points=${record(resource.url, found)} tab=${tab} />`}
+    <//>`;
+}

@@ -1,0 +1,74 @@
+// The list of topics, and one topic.
+import { ActionHeader } from "../actions/actions.js";
+import { publish } from "../actions/publish.js";
+import { Card, Link, Stats, Tabs } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { consumeRateColumn, nameColumn, publishRateColumn, statusColumn, SUBSCRIPTION_COLUMNS, topicColumn } from "../components/columns.js";
+import { Failure, Loaded } from "../components/failure.js";
+import { ListPage } from "../components/list.js";
+import { Partitions } from "../components/partitions.js";
+import { Settings } from "../components/settings.js";
+import { StuckReasons } from "../components/status.js";
+import { numberColumn, Table } from "../components/table.js";
+import { apiUrl } from "../lib/api.js";
+import { count, rate, size } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { record, useRowRates } from "../lib/series.js";
+import { MessageBrowser } from "../messages/browser.js";
+
+const TABS = { activity: "Activity", messages: "Messages", settings: "Settings" };
+const COLUMNS = [
+  nameColumn("topics"),
+  statusColumn,
+  numberColumn("Partitions", "partitions"),
+  numberColumn("Messages", "records"),
+  { title: "Subscriptions", number: true, cell: (row) => count(row.subscriptions.length) },
+  numberColumn("Largest lag", "backlog"),
+  publishRateColumn,
+  consumeRateColumn,
+  numberColumn("Size", "size_bytes", size),
+];
+
+export const Topics = () => html`
+  <${ListPage} name="topics" title="Topics" columns=${COLUMNS} canBeStuck
+    empty=${html`No topics yet. Create one with <code>plait topic create NAME</code>.`} />`;
+
+function Subscriptions({ topic }) {
+  const rows = useRowRates({ time_ms: topic.time_ms, items: topic.subscriptions.map((each) => ({ ...each, topic: topic.name })) });
+  const columns = SUBSCRIPTION_COLUMNS.filter((column) => column !== topicColumn);
+  return html`<${Card} title="Subscriptions"><${Table} columns=${columns} rows=${rows} empty="This topic has no subscriptions." /><//>`;
+}
+
+function Details({ path, topic, points, tab }) {
+  const stats = [
+    ["Messages", count(topic.records)],
+    ["Largest lag", count(topic.backlog)],
+    ["Consumers", count(topic.consumers)],
+    ["Partitions", count(topic.partitions)],
+    ["Size", size(topic.size_bytes)],
+  ];
+  return html`
+    <${StuckReasons} reasons=${topic.stuck} />
+    <${Failure} error=${topic.detail_error} />
+    <${Stats} items=${stats} />
+    <${Tabs} path=${path} tabs=${TABS} current=${tab} />
+    ${tab === "activity" && html`
+      <div class="columns">
+        <${Chart} title="Message rates" points=${points} format=${rate} lines=${{ publish_rate: "Published", consume_rate: "Consumed" }} />
+        <${Chart} title="Lag" points=${points} lines=${{ backlog: "Largest lag" }} />
+      </div>
+      <${Subscriptions} topic=${topic} />
+      <${Partitions} partitions=${topic.partitions_detail} />`}
+    ${tab === "messages" && html`<${MessageBrowser} source=${path} isTopic />`}
+    ${tab === "settings" && html`<${Settings} values=${topic.settings} />`}`;
+}
+
+export function Topic({ path, query: { tab = "activity" } }) {
+  const resource = useResource(apiUrl(path));
+  return html`
+    <${ActionHeader} title=${path[1]} parent=${html`<${Link} to=${["topics"]}>Topics<//>`} path=${path} target=${resource.data} actions=${[publish]} />
+    <${Loaded} resource=${resource}>
+      ${(topic) => html`<${Details} path=${path} topic=${topic} points=${record(resource.url, topic)} tab=${tab} />`}
+    <//>`;
+}
