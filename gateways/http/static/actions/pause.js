@@ -1,4 +1,4 @@
-// Pause and resume the deliveries of a queue or shared subscription.
+// Pause and resume the deliveries of a queue.
 import { FormDialog } from "../components/dialog.js";
 import { act } from "../lib/api.js";
 import { html } from "../lib/preact.js";

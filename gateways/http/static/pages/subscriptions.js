@@ -1,7 +1,5 @@
 // The list of subscriptions of all kinds, and one subscription.
-import { ActionHeader } from "../actions/actions.js";
-import { pauseOrResume } from "../actions/pause.js";
-import { Link, Stats, Tabs } from "../components/basics.js";
+import { Link, PageHeader, Stats, Tabs } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { SUBSCRIPTION_COLUMNS, SUBSCRIPTION_KINDS } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
@@ -50,11 +48,9 @@ function Details({ path, subscription, points, tab }) {
 
 export function Subscription({ path, query: { kind, tab = "activity" } }) {
   const resource = useResource(apiUrl(path, { kind }));
-  const { data } = resource;
-  const actions = data?.kind === "shared" ? [pauseOrResume(data.detail?.settings?.paused)] : [];
   const parent = html`<${Link} to=${["topics"]}>Topics<//> / <${Link} to=${path.slice(0, 2)} />`;
   return html`
-    <${ActionHeader} title=${path[3]} parent=${parent} path=${path} target=${data} actions=${actions} />
+    <${PageHeader} title=${path[3]} parent=${parent} />
     <${Loaded} resource=${resource}>
       ${(found) => html`<${Details} path=${path} subscription=${found} points=${record(resource.url, found)} tab=${tab} />`}
     <//>`;

@@ -1,0 +1,194 @@
+"""The console's pages and actions, on one broker without authentication."""
+
+import re
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+import redis
+from playwright.sync_api import expect
+
+import plait.blocking
+from tests.integration.console.pages import act, button, link, notice, row, stat, visit
+from tests.integration.secured import running
+
+MARKUP = '<img src=x onerror="document.title=1"><script>document.title=1</script>'
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("console"), "--http", "127.0.0.1:0", "--redis", "127.0.0.1:0") as broker:
+        yield broker
+
+
+@pytest.fixture(scope="module")
+def client(broker):
+    with plait.blocking.connect(broker.address()) as client:
+        yield client
+
+
+@pytest.fixture
+def url(broker):
+    return f"http://{broker.address('http')}/"
+
+
+def test_publish_pause_and_purge(page, url, client):
+    queue = client.queue("jobs")
+    page.goto(f"{url}#/queues/jobs")
+    act(page, "Publish", {"Body": "héllo", "Key": "k", "Headers": "trace=a=b"})
+    expect(notice(page, "Published to partition 0 at offset 0")).to_be_visible()
+    [message] = queue.peek()
+    assert (message.value, message.key, dict(message.headers)) == ("héllo".encode(), b"k", {"trace": b"a=b"})
+    expect(notice(page, "No consumers")).to_be_visible()
+
+    act(page, "Pause")
+    expect(button(page, "Resume")).to_be_visible()
+    assert queue.describe().settings["paused"]
+    act(page, "Resume")
+    expect(button(page.locator(".page-header"), "Pause")).to_be_visible()
+
+    act(page, "Purge", {"name": "job"})
+    expect(notice(page, 'Type "jobs" to confirm')).to_be_visible()
+    page.keyboard.press("Escape")
+    expect(button(page, "Purge")).to_be_focused()
+    assert queue.backlog().records == 1
+    act(page, "Purge", {"name": "jobs"})
+    expect(notice(page, "Purged 1 message.")).to_be_visible()
+    assert queue.backlog().records == 0
+
+
+def test_messages_are_shown_as_text_and_not_consumed(page, url, client):
+    queue = client.queue("untrusted")
+    queue.publish(MARKUP + "\u202e", key=MARKUP, headers={MARKUP: MARKUP})
+    queue.publish(b"\xff\x00PNG")
+    page.goto(f"{url}#/queues/untrusted?tab=messages")
+    link(page, "0:0").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_label("Body")).to_have_text(MARKUP + r"\u202e")
+    expect(dialog.get_by_text(MARKUP)).to_have_count(4)
+    expect(page.locator("main img, main script")).to_have_count(0)
+    button(dialog, "Close").click()
+
+    link(page, "0:1").click()
+    expect(dialog.get_by_label("Body")).to_have_text("000000 ff 00 50 4e 47 ..PNG")
+    with page.expect_download() as download:
+        button(dialog, "Download").click()
+    assert download.value.path().read_bytes() == b"\xff\x00PNG"
+    assert [message.deliveries for message in queue.receive(2)] == [1, 1]
+
+
+def test_other_origins_cannot_read_or_act(tab, url, client):
+    class Blank(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.send_header("Content-Type", "text/html")
+            self.end_headers()
+
+    queue = client.queue("private")
+    queue.publish(b"secret")
+    api = f"{url}api/v1/queues/private"
+    attempt = "([url, options]) => fetch(url, options).then((response) => response.text(), () => 'blocked')"
+    post = {"method": "POST", "body": "{}", "headers": {"Content-Type": "application/json"}}
+    with ThreadingHTTPServer(("127.0.0.1", 0), Blank) as other:
+        threading.Thread(target=other.serve_forever, args=[0.01], daemon=True).start()
+        tab.goto(f"http://127.0.0.1:{other.server_port}/")
+        other.shutdown()
+    assert tab.evaluate(attempt, [f"{api}/messages", {}]) == "blocked"
+    assert tab.evaluate(attempt, [f"{api}/purge", post]) == "blocked"
+    tab.evaluate(attempt, [f"{api}/purge", {**post, "mode": "no-cors"}])
+    with tab.expect_console_message(lambda message: "frame-ancestors" in message.text):
+        tab.set_content(f'<iframe src="{url}"></iframe>')
+    tab.set_content(f'<form method="post" action="{api}/purge"><button>Go</button></form>')
+    button(tab, "Go").click()
+    expect(tab.locator("body")).to_contain_text("forbidden_origin")
+
+    assert tab.goto(f"{api}/messages".replace("127.0.0.1", "rebound.test")).status == 403
+    assert "secret" not in tab.content()
+    assert queue.backlog().records == 1
+
+
+@pytest.mark.verify
+def test_history_and_redrive(page, url, client):
+    client.queue("failed")
+    orders = client.queue("orders", dead_letter="failed")
+    orders.publish(b"bad order")
+    [message] = orders.receive(1)
+    page.goto(f"{url}#/queues/orders?tab=leases")
+    expect(page.locator("tbody tr")).to_have_count(1)
+    message.reject()
+    visit(page, "Queues", "failed")
+    expect(stat(page, "Backlog")).to_have_text("1")
+    act(page, "Redrive")
+    expect(notice(page, "Last redrive done")).to_contain_text("Moved 1 message.")
+    assert [message.value for message in orders.peek()] == [b"bad order"]
+
+    visit(page, "Queues", "orders")
+    link(page, "Messages").click()
+    page.get_by_label("Offset").fill("0")
+    button(page, "History of offset").click()
+    expect(page.get_by_role("list", name="History")).to_contain_text(re.compile("Delivered.*rejected.*to failed"))
+
+
+@pytest.mark.verify
+def test_every_page_shows_its_objects(page, url, client, broker):
+    topic = client.topic("events")
+    with topic.subscribe("billing", shared=True), topic.subscribe("audit", group=True):
+        pass
+    client.exchange("router", "topic").bind(topic, "eu.#")
+    page.goto(url)
+    visit(page, "Exchanges", "router")
+    expect(row(page, "eu.#")).to_contain_text("events")
+    act(page, "Publish", {"Body": "lost", "Routing key": "us.x"})
+    expect(notice(page, "No binding matched")).to_be_visible()
+    act(page, "Publish", {"Body": "routed", "Routing key": "eu.x"})
+    expect(notice(page, "Routed to 1 destination.")).to_be_visible()
+
+    link(page, "events").click()
+    expect(row(page, "billing")).to_contain_text("No consumers")
+    link(page, "Messages").click()
+    expect(row(page, "routed")).to_be_visible()
+    visit(page, "Subscriptions", "billing")
+    expect(stat(page, "Lag")).to_have_text("1")
+    link(page, "Messages").click()
+    expect(row(page, "routed")).to_contain_text("Ready")
+    with topic.subscribe("audit", group=True):
+        visit(page, "Consumer groups", "audit")
+        expect(stat(page, "Members")).to_have_text("1")
+
+    with redis.Redis.from_url(f"redis://{broker.address('redis')}", client_name="<b>cache</b>") as other:
+        other.ping()
+        visit(page, "Connections")
+        expect(row(page, "<b>cache</b>")).to_contain_text("Redis")
+    visit(page, "Nodes")
+    expect(stat(page, "Nodes responding")).to_have_text("1 of 1")
+
+    visit(page, "Overview")
+    expect(stat(page, "Published")).to_have_text("0/s")
+    topic.publish_many([b"x"] * 100)
+    expect(stat(page, "Published")).to_have_text(re.compile(r"^(?!0/s)[\d.]+/s"))
+    page.goto(f"{url}#/queues/absent")
+    expect(notice(page, "Not found")).to_contain_text("absent")
+
+
+@pytest.mark.verify
+def test_lists_and_messages_are_searched_sorted_and_paged(page, url, client):
+    queues = [client.queue(f"many-{number:02}") for number in range(55)]
+    queues[7].publish_many([f"body {number}" for number in range(30)])
+    page.goto(f"{url}#/queues")
+    expect(page.locator("tbody tr")).to_have_count(50)
+    page.keyboard.press("/")
+    page.keyboard.type("many-")
+    expect(page.get_by_text("1–50 of 55")).to_be_visible()
+    button(page, "Next").click()
+    expect(page.get_by_text("51–55 of 55")).to_be_visible()
+    button(page, "Backlog").click()
+    page.reload()
+    expect(page.locator("tbody tr").first).to_contain_text("many-07")
+    page.get_by_label("Only stuck").click()
+    expect(page.locator("tbody tr")).to_have_count(1)
+
+    link(page, "many-07").click()
+    link(page, "Messages").click()
+    expect(page.locator("tbody tr")).to_have_count(25)
+    button(page, "Next").click()
+    expect(page.locator("tbody tr")).to_have_count(5)

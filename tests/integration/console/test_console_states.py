@@ -1,0 +1,73 @@
+"""The console with authentication, and while nodes are down."""
+
+import pytest
+import trio
+from playwright.sync_api import expect
+
+import plait.blocking
+from tests.integration.brokers import NODES, Brokers
+from tests.integration.console.pages import button, link, notice, row, stat, visit
+from tests.integration.secured import running
+
+pytestmark = pytest.mark.verify
+PASSWORD = "correct-horse-battery"
+
+
+def log_in(page, user, password):
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.keyboard.press("Enter")
+
+
+def test_login_permissions_and_logout(page, tmp_path):
+    (tmp_path / "password").write_text(PASSWORD)
+    with (
+        running(tmp_path, "--http", "127.0.0.1:0", "--admin-password-file", tmp_path / "password") as broker,
+        plait.blocking.connect(f"plait://admin:{PASSWORD}@{broker.address()}") as admin,
+    ):
+        admin.queue("orders")
+        admin.queue("payroll")
+        admin.create_user("ann", PASSWORD)
+        admin.grant("ann", write="orders")
+        page.goto(f"http://{broker.address('http')}/#/queues")
+        log_in(page, "ann", "wrong")
+        expect(notice(page, "Login failed")).to_be_visible()
+        log_in(page, "ann", PASSWORD)
+        expect(page.locator("tbody tr")).to_have_count(1)
+        link(page, "orders").click()
+        expect(button(page, "Publish")).to_be_enabled()
+        expect(button(page, "Purge")).to_be_disabled()
+        link(page, "Messages").click()
+        expect(notice(page, "Permission denied")).to_be_visible()
+
+        button(page, "Log out").click()
+        log_in(page, "ann", PASSWORD)
+        visit(page, "Nodes")
+        expect(notice(page, "Permission denied")).to_be_visible()
+        admin.delete_user("ann")
+        expect(button(page, "Log in")).to_be_visible()
+
+
+def test_lost_quorum_and_broker_down(page, tmp_path):
+    brokers = Brokers(tmp_path)
+    try:
+        trio.run(brokers.start, *NODES)
+        with plait.blocking.connect(brokers.addresses) as client:
+            client.queue("orders").publish(b"x")
+        page.goto(f"http://{brokers.http[1]}/#/nodes")
+        expect(stat(page, "Nodes responding")).to_have_text("3 of 3")
+        brokers.kill(2)
+        brokers.kill(3)
+        expect(row(page, "Unreachable")).to_have_count(2)
+        visit(page, "Overview")
+        expect(notice(page, "Cluster degraded")).to_contain_text("No response from nodes 2, 3.")
+        link(page, "orders").click()
+        expect(notice(page, "No quorum").first).to_be_visible()
+
+        brokers.kill(1)
+        expect(notice(page, "Cannot reach the broker").first).to_contain_text("out of date")
+        trio.run(brokers.start, 1, 2)
+        expect(notice(page, "Cannot reach the broker")).to_have_count(0)
+        expect(stat(page, "Backlog")).to_have_text("1")
+    finally:
+        brokers.kill_all()
