@@ -41,7 +41,8 @@ const NoSuchPage = () => html`<${PageHeader} title="No such page" /><${Empty}>Ch
 
 function Page({ route }) {
   const [error] = useErrorBoundary(console.error);
-  if (error) return html`<${Notice} tone="bad" title="This page failed">${String(error)}. Reload it to try again.<//>`;
+  if (error)
+    return html`<${Notice} tone="bad" title="This page failed">${String(error)}. Reload it to try again.<//>`;
   const pattern = route.path.map((segment, index) => (index % 2 ? "*" : segment)).join("/");
   return html`<${PAGES.get(pattern) ?? NoSuchPage} ...${route} />`;
 }

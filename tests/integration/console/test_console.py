@@ -35,10 +35,11 @@ def url(broker):
 def test_publish_pause_and_purge(page, url, client):
     queue = client.queue("jobs")
     page.goto(f"{url}#/queues/jobs")
-    act(page, "Publish", {"Body": "héllo", "Key": "k", "Headers": "trace=a=b"})
+    act(page, "Publish", {"Body": "héllo\nyou", "Key": "k", "Headers": "trace=a=b"})
     expect(notice(page, "Published to partition 0 at offset 0")).to_be_visible()
     [message] = queue.peek()
-    assert (message.value, message.key, dict(message.headers)) == ("héllo".encode(), b"k", {"trace": b"a=b"})
+    assert message.value == "héllo\nyou".encode()
+    assert (message.key, dict(message.headers)) == (b"k", {"trace": b"a=b"})
     expect(notice(page, "No consumers")).to_be_visible()
 
     act(page, "Pause")
@@ -69,7 +70,8 @@ def test_messages_are_shown_as_text_and_not_consumed(page, url, client):
     expect(page.locator("main img, main script")).to_have_count(0)
     button(dialog, "Close").click()
 
-    link(page, "0:1").click()
+    link(page, "0:0").click()
+    page.goto(f"{url}#/queues/untrusted?tab=messages&message=0:1")  # replaces the open dialog
     expect(dialog.get_by_label("Body")).to_have_text("000000 ff 00 50 4e 47 ..PNG")
     with page.expect_download() as download:
         button(dialog, "Download").click()

@@ -22,7 +22,10 @@ export function ActionHeader({ title, parent, path, target, actions }) {
   return html`
     <${PageHeader} title=${title} parent=${parent}>${target && actions.map(button)}<//>
     ${result && html`<${Notice} tone=${result.tone}>${result.text}<//>`}
-    ${open && html`
+    ${
+      open &&
+      html`
       <${open.Form} path=${path} target=${target} onClose=${() => setOpen(null)}
-        onDone=${(text, tone = "good") => setResult({ text, tone })} />`}`;
+        onDone=${(text, tone = "good") => setResult({ text, tone })} />`
+    }`;
 }

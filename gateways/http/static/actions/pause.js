@@ -11,7 +11,12 @@ function action(name, endpoint, effect, result) {
   return { name, Form, right: "configure" };
 }
 
-const pause = action("Pause", "pause", "Consumers get no new messages. Publishing continues.", "Deliveries are paused.");
+const pause = action(
+  "Pause",
+  "pause",
+  "Consumers get no new messages. Publishing continues.",
+  "Deliveries are paused.",
+);
 const resume = action("Resume", "resume", "Consumers get messages again.", "Deliveries have resumed.");
 
 export const pauseOrResume = (isPaused) => (isPaused ? resume : pause);

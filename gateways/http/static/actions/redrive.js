@@ -8,7 +8,8 @@ import { html } from "../lib/preact.js";
 import { useResource, useSubmit } from "../lib/requests.js";
 
 function Form({ path, target, onClose }) {
-  const start = ({ to, limit }) => act([...path, "redrive"], { to: to || undefined, limit: limit ? Number(limit) : undefined });
+  const start = ({ to, limit }) =>
+    act([...path, "redrive"], { to: to || undefined, limit: limit ? Number(limit) : undefined });
   return html`
     <${FormDialog} title="Redrive ${target.name}?" verb="Redrive" action=${start} onClose=${onClose}>
       <p>This moves messages out of ${target.name}, which holds ${count(target.backlog)}, so that they are delivered again.</p>
@@ -41,7 +42,7 @@ export function RedriveProgress({ path }) {
   return html`
     <${Notice} tone=${stayed.length ? "warning" : "neutral"}>
       <form class="row" onSubmit=${stop.submit}>
-        <span><strong>${state === "running" ? "Redrive" : "Last redrive"} ${state}</strong> ${sentences.filter(Boolean).join(" ")}</span>
+        <span><strong>${state === "running" ? "Redrive" : "Last redrive"} ${state}:</strong> ${sentences.filter(Boolean).join(" ")}</span>
         ${state === "running" && html`<button class="push" disabled=${stop.busy}>Stop</button>`}
       </form>
     <//>

@@ -7,7 +7,7 @@ export const Badge = ({ tone = "neutral", title, children }) =>
 
 export const Notice = ({ tone, title, children }) => html`
   <div class="notice ${tone}" role=${tone === "bad" ? "alert" : "status"}>
-    ${title && html`<strong>${title}</strong> `}${children}
+    ${title && html`<strong>${title}:</strong> `}${children}
   </div>`;
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
@@ -39,7 +39,8 @@ export const Field = ({ name, hint, children }) =>
 export const Tabs = ({ path, query, tabs, current }) => html`
   <nav class="tabs" aria-label="Sections">
     ${Object.entries(tabs).map(
-      ([tab, title]) => html`<a href=${href(path, { ...query, tab })} aria-current=${tab === current ? "page" : null}>${title}</a>`,
+      ([tab, title]) =>
+        html`<a href=${href(path, { ...query, tab })} aria-current=${tab === current ? "page" : null}>${title}</a>`,
     )}
   </nav>`;
 

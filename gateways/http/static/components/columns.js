@@ -5,10 +5,23 @@ import { Link } from "./basics.js";
 import { Status } from "./status.js";
 import { numberColumn } from "./table.js";
 
-export const SUBSCRIPTION_KINDS = { shared: "Shared", stream: "Stream", group: "Consumer group", redis: "Redis group" };
+export const SUBSCRIPTION_KINDS = {
+  shared: "Shared",
+  stream: "Stream",
+  group: "Consumer group",
+  redis: "Redis group",
+};
 
-export const nameColumn = (list) => ({ title: "Name", sort: "name", cell: (row) => html`<${Link} to=${[list, row.name]} />` });
-export const topicColumn = { title: "Topic", sort: "topic", cell: (row) => html`<${Link} to=${["topics", row.topic]} />` };
+export const nameColumn = (list) => ({
+  title: "Name",
+  sort: "name",
+  cell: (row) => html`<${Link} to=${[list, row.name]} />`,
+});
+export const topicColumn = {
+  title: "Topic",
+  sort: "topic",
+  cell: (row) => html`<${Link} to=${["topics", row.topic]} />`,
+};
 export const statusColumn = { title: "Status", cell: (row) => html`<${Status} of=${row} />` };
 export const publishRateColumn = { title: "Published", number: true, cell: (row) => rate(row.publish_rate) };
 export const consumeRateColumn = { title: "Consumed", number: true, cell: (row) => rate(row.consume_rate) };
@@ -30,7 +43,8 @@ export const SUBSCRIPTION_COLUMNS = [
   {
     title: "Name",
     sort: "name",
-    cell: (row) => html`<${Link} to=${["topics", row.topic, "subscriptions", row.name]} query=${{ kind: row.kind }} />`,
+    cell: (row) =>
+      html`<${Link} to=${["topics", row.topic, "subscriptions", row.name]} query=${{ kind: row.kind }} />`,
   },
   topicColumn,
   { title: "Kind", sort: "kind", cell: (row) => SUBSCRIPTION_KINDS[row.kind] ?? label(row.kind) },

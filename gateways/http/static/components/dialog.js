@@ -1,17 +1,21 @@
 // Modal dialogs. The browser traps the focus, closes them on Escape and restores the focus afterwards.
-import { useSubmit } from "../lib/requests.js";
 import { html, useLayoutEffect, useRef } from "../lib/preact.js";
+import { useSubmit } from "../lib/requests.js";
 import { Failure } from "./failure.js";
 
 export function Dialog({ title, wide, onClose, children }) {
   const element = useRef();
   useLayoutEffect(() => {
     const dialog = element.current;
+    dialog.onclose = onClose;
     dialog.showModal();
-    return () => dialog.close();
+    return () => {
+      dialog.onclose = null; // The event comes later, and would close the next dialog.
+      dialog.close();
+    };
   }, []);
   return html`
-    <dialog ref=${element} class=${wide ? "wide" : null} aria-label=${title} onClose=${onClose}>
+    <dialog ref=${element} class=${wide ? "wide" : null} aria-label=${title}>
       <div class="stack"><h2>${title}</h2>${children}</div>
     </dialog>`;
 }

@@ -20,7 +20,8 @@ export const Failure = ({ error }) =>
 /** Calls `children(data)` once a resource has loaded. Old data stays during an outage, under a warning. */
 export function Loaded({ resource: { data, error }, children }) {
   const isShown = data && !["not_found", "permission_denied"].includes(error?.code);
-  const stale = isShown && error && { code: error.code, message: `${error.message} The figures below are out of date.` };
+  const stale = isShown &&
+    error && { code: error.code, message: `${error.message} The figures below are out of date.` };
   return html`
     <${Failure} error=${stale || error} />
     ${isShown ? children(data) : !error && html`<${Empty}>Loading…<//>`}`;

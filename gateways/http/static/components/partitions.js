@@ -19,7 +19,10 @@ const COLUMNS = [
   numberColumn("Next offset", "end"),
   numberColumn("Messages", "backlog_records"),
   numberColumn("Size", "backlog_bytes", size),
-  { title: "Problem", cell: (row) => html`<span title=${row.failure}>${text(row.failure || row.dead_letters_problem)}</span>` },
+  {
+    title: "Problem",
+    cell: (row) => html`<span title=${row.failure}>${text(row.failure || row.dead_letters_problem)}</span>`,
+  },
 ];
 
 export const Partitions = ({ partitions }) =>

@@ -7,7 +7,10 @@ const show = (value) => html`<code>${typeof value === "string" && value ? value 
 
 export function Settings({ title = "Settings", values }) {
   const items = Object.entries(values ?? {}).map(([name, value]) => [name, show(value)]);
-  return values && html`<${Card} title=${title}>${items.length ? html`<${Facts} items=${items} />` : html`<${Empty}>None.<//>`}<//>`;
+  return (
+    values &&
+    html`<${Card} title=${title}>${items.length ? html`<${Facts} items=${items} />` : html`<${Empty}>None.<//>`}<//>`
+  );
 }
 
 export function Discarded({ counts }) {

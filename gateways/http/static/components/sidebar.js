@@ -17,17 +17,24 @@ const SECTIONS = {
   nodes: "Nodes",
 };
 
-export const Brand = () => html`<div class="brand"><img src="/static/logo.svg" width="28" height="28" alt="" />Plait</div>`;
+export const Brand = () =>
+  html`<div class="brand"><img src="/static/logo.svg" width="28" height="28" alt="" />Plait</div>`;
 
 function Namespaces({ names, current, section }) {
   const open = ({ target }) => location.assign(href([section], { namespace: target.value }));
-  const options = [...new Set(["", ...names, current])].map((name) => html`<option value=${name}>${name || "(default)"}</option>`);
-  return options.length > 1 && html`<${Field} name="Namespace"><select value=${current} onChange=${open}>${options}</select><//>`;
+  const options = [...new Set(["", ...names, current])].map(
+    (name) => html`<option value=${name}>${name || "(default)"}</option>`,
+  );
+  return (
+    options.length > 1 &&
+    html`<${Field} name="Namespace"><select value=${current} onChange=${open}>${options}</select><//>`
+  );
 }
 
 export function Sidebar({ session, route: { path, query } }) {
   const section = path[2] ?? path[0] ?? "overview";
-  const link = ([name, title]) => html`<a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>`;
+  const link = ([name, title]) =>
+    html`<a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>`;
   return html`
     <aside class="sidebar">
       <${Brand} />

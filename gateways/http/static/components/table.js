@@ -25,7 +25,8 @@ function Heading({ column, sort, onSort }) {
 
 export function Table({ columns, rows, empty, sort, onSort }) {
   if (!rows.length) return html`<${Empty}>${empty}<//>`;
-  const cells = (row) => columns.map(({ cell, number }) => html`<td class=${number ? "number" : null}>${cell(row)}</td>`);
+  const cells = (row) =>
+    columns.map(({ cell, number }) => html`<td class=${number ? "number" : null}>${cell(row)}</td>`);
   return html`
     <div class="scroll">
       <table>

@@ -18,14 +18,20 @@ export class ApiError extends Error {
   }
 }
 
-export const apiUrl = (path, query) => `/api/v1/${address(path, { namespace: currentRoute().query.namespace, ...query })}`;
+export const apiUrl = (path, query) =>
+  `/api/v1/${address(path, { namespace: currentRoute().query.namespace, ...query })}`;
 
 export async function request(method, url, body) {
   const token = sessionStorage.getItem(TOKEN_KEY);
   const headers = { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) };
   let response, result;
   try {
-    response = await fetch(url, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) });
+    response = await fetch(url, {
+      method,
+      headers,
+      body: JSON.stringify(body),
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    });
     result = await response.json();
   } catch {
     const outcome = method === "GET" ? "Retrying." : "The request may or may not have taken effect.";

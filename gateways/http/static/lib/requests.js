@@ -23,7 +23,8 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
       );
       if (number !== latest) return;
       setState((old) => ({ url, path, data: old.url === url ? old.data : undefined, ...result }));
-      if (everyMs || result.error?.code === "unreachable") timer = setTimeout(loadIfVisible, everyMs || REFRESH_MS);
+      if (everyMs || result.error?.code === "unreachable")
+        timer = setTimeout(loadIfVisible, everyMs || REFRESH_MS);
     }
     function loadIfVisible() {
       if (document.hidden) timer = setTimeout(loadIfVisible, REFRESH_MS);

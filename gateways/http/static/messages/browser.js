@@ -12,7 +12,14 @@ import { MessageDialog } from "./message.js";
 
 const PAGE_MESSAGES = 25;
 const PREVIEW_BYTES = 256;
-const STATES = { ready: "good", leased: "neutral", delayed: "neutral", waiting: "warning", held: "neutral", "dead-letter": "bad" };
+const STATES = {
+  ready: "good",
+  leased: "neutral",
+  delayed: "neutral",
+  waiting: "warning",
+  held: "neutral",
+  "dead-letter": "bad",
+};
 
 function messageLink({ partition, offset }) {
   const { path, query } = currentRoute();
@@ -45,12 +52,15 @@ function Filters({ isTopic, query }) {
   }
   return html`
     <form class="row push" onSubmit=${search}>
-      ${!isTopic && html`
+      ${
+        !isTopic &&
+        html`
         <select name="state" aria-label="State" onChange=${({ target }) => target.form.requestSubmit()}>
           <option value="">Any state</option>
           ${Object.keys(STATES).map((state) => html`<option value=${state} selected=${state === query.state}>${label(state)}</option>`)}
         </select>
-        <input name="header" size="16" aria-label="Header" placeholder="Header or name=value" defaultValue=${query.header} />`}
+        <input name="header" size="16" aria-label="Header" placeholder="Header or name=value" defaultValue=${query.header} />`
+      }
       <input name="partition" size="7" pattern="[0-9]*" aria-label="Partition" placeholder="Partition" defaultValue=${query.partition} />
       <input name="offset" size=${isTopic ? 24 : 9} pattern=${isTopic ? "-?[0-9]*" : "[0-9]*"} aria-label="Offset"
         placeholder=${isTopic ? "Offset, or -10 for the last 10" : "Offset"} defaultValue=${query.offset} />

@@ -7,7 +7,9 @@ const HEX_BYTES_MAX = 16_384;
 const HEX_ROW_BYTES = 16;
 
 const decode = ({ encoding, data }) =>
-  encoding === "text" ? new TextEncoder().encode(data) : Uint8Array.from(atob(data), (character) => character.charCodeAt(0));
+  encoding === "text"
+    ? new TextEncoder().encode(data)
+    : Uint8Array.from(atob(data), (character) => character.charCodeAt(0));
 const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
 function hexDump(bytes) {
@@ -29,7 +31,8 @@ const visible = (text) =>
 /** One line, cut short unless `whole`. */
 export function Inline({ bytes, whole }) {
   if (!bytes?.size_bytes) return html`<span class="muted">${bytes ? "empty" : "–"}</span>`;
-  const text = bytes.encoding === "text" ? visible(bytes.data) : `binary: ${hex(decode(bytes).subarray(0, HEX_BYTES_MAX))}`;
+  const text =
+    bytes.encoding === "text" ? visible(bytes.data) : `binary: ${hex(decode(bytes).subarray(0, HEX_BYTES_MAX))}`;
   const shown = whole ? text : text.slice(0, PREVIEW_CHARACTERS);
   return html`<code>${shown}${(bytes.truncated || shown !== text) && "…"}</code>`;
 }

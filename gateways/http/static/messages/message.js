@@ -48,9 +48,11 @@ function Content({ message }) {
   const headers = message.headers.map(({ name, value }) => [name, html`<${Inline} bytes=${value} whole />`]);
   return html`
     ${headers.length > 0 && html`<h3>Headers</h3><${Facts} items=${headers} />`}
-    ${message.value
-      ? html`<${Body} bytes=${message.value} fileName="message-${message.partition}-${message.offset}.bin" />`
-      : html`<p class="muted">The body is null.</p>`}`;
+    ${
+      message.value
+        ? html`<${Body} bytes=${message.value} fileName="message-${message.partition}-${message.offset}.bin" />`
+        : html`<p class="muted">The body is null.</p>`
+    }`;
 }
 
 /** `id` is "PARTITION:OFFSET". */

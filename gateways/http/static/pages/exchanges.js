@@ -14,14 +14,20 @@ import { useResource } from "../lib/requests.js";
 const BINDING_ROWS_MAX = 500;
 const FLAGS = ["durable", "auto_delete", "internal"];
 
-const flags = (exchange) => FLAGS.filter((flag) => exchange[flag]).map((flag) => html`<${Badge}>${label(flag)}<//>`);
+const flags = (exchange) =>
+  FLAGS.filter((flag) => exchange[flag]).map((flag) => html`<${Badge}>${label(flag)}<//>`);
 const argumentsColumn = {
   title: "Arguments",
-  cell: (row) => (Object.keys(row.arguments ?? {}).length ? html`<code>${JSON.stringify(row.arguments)}</code>` : text(null)),
+  cell: (row) =>
+    Object.keys(row.arguments ?? {}).length ? html`<code>${JSON.stringify(row.arguments)}</code>` : text(null),
 };
 
 const COLUMNS = [
-  { title: "Name", sort: "name", cell: ({ name }) => (name ? html`<${Link} to=${["exchanges", name]} />` : "(default)") },
+  {
+    title: "Name",
+    sort: "name",
+    cell: ({ name }) => (name ? html`<${Link} to=${["exchanges", name]} />` : "(default)"),
+  },
   { title: "Type", sort: "type", cell: (row) => row.type },
   { title: "Flags", cell: flags },
   argumentsColumn,
@@ -29,12 +35,13 @@ const COLUMNS = [
 
 const BINDING_COLUMNS = [
   { title: "Destination", cell: (row) => html`<${Link} to=${[`${row.to}s`, row.destination]} />` },
-  { title: "Kind", cell: (row) => label(row.to) },
+  { title: "Kind", cell: (row) => (row.to === "queue" ? "Queue or topic" : "Exchange") },
   { title: "Routing key", cell: (row) => html`<code>${text(row.routing_key)}</code>` },
   argumentsColumn,
 ];
 
-export const Exchanges = () => html`<${ListPage} name="exchanges" title="Exchanges" columns=${COLUMNS} empty="No exchanges in this namespace." />`;
+export const Exchanges = () =>
+  html`<${ListPage} name="exchanges" title="Exchanges" columns=${COLUMNS} empty="No exchanges in this namespace." />`;
 
 function Details({ exchange }) {
   const { bindings } = exchange;
@@ -46,9 +53,11 @@ function Details({ exchange }) {
   return html`
     <${Stats} items=${stats} />
     <${Card} title="Bindings">
-      ${bindings
-        ? html`<${Table} columns=${BINDING_COLUMNS} rows=${bindings.slice(0, BINDING_ROWS_MAX)} empty="This exchange has no bindings." />`
-        : html`<${Empty}>Listing the bindings needs the read permission.<//>`}
+      ${
+        bindings
+          ? html`<${Table} columns=${BINDING_COLUMNS} rows=${bindings.slice(0, BINDING_ROWS_MAX)} empty="This exchange has no bindings." />`
+          : html`<${Empty}>Listing the bindings needs the read permission.<//>`
+      }
       ${bindings?.length > BINDING_ROWS_MAX && html`<footer>${BINDING_ROWS_MAX} of ${count(bindings.length)}</footer>`}
     <//>
     ${Object.keys(exchange.arguments ?? {}).length > 0 && html`<${Settings} title="Arguments" values=${exchange.arguments} />`}`;

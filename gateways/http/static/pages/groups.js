@@ -23,7 +23,7 @@ const COLUMNS = [
 const OFFSET_COLUMNS = [
   topicColumn,
   { title: "Partition", cell: (row) => row.partition },
-  numberColumn("Committed offset", "committed", (offset) => count(offset < 0 ? null : offset)),
+  numberColumn("Committed offset", "committed"),
   numberColumn("End offset", "end"),
   numberColumn("Lag", "lag"),
 ];

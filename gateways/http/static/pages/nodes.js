@@ -42,12 +42,14 @@ const Problems = ({ node }) => html`
 function Cluster({ status: { nodes, catalogue_leader: leader } }) {
   const total = (field) => nodes.reduce((sum, node) => sum + (node[field] ?? 0), 0);
   const responding = nodes.filter((node) => node.heard).length;
-  const lagging = nodes.flatMap((node) => (node.lagging ?? []).map((replica) => ({ ...replica, leader: node.node })));
+  const lagging = nodes.flatMap((node) =>
+    (node.lagging ?? []).map((replica) => ({ ...replica, leader: node.node })),
+  );
   const stats = [
     ["Nodes responding", `${responding} of ${nodes.length}`, responding < nodes.length ? "bad" : "good"],
     ["Catalogue leader", leader ? `node ${leader}` : "none", leader ? null : "bad"],
     ["Replicas", count(total("replicas"))],
-    ["Under-replicated partitions", count(total("under_replicated")), total("under_replicated") ? "warning" : null],
+    ["Under-replicated", count(total("under_replicated")), total("under_replicated") ? "warning" : null],
     ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
   ];
   return html`

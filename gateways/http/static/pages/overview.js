@@ -1,6 +1,6 @@
 // The start page: totals, live charts, and the queues and subscriptions that need attention.
 import { Card, Link, Notice, PageHeader, Stats } from "../components/basics.js";
-import { Chart } from "../components/chart.js";
+import { Chart, RateChart } from "../components/chart.js";
 import { QUEUE_COLUMNS, SUBSCRIPTION_COLUMNS } from "../components/columns.js";
 import { Loaded } from "../components/failure.js";
 import { Table } from "../components/table.js";
@@ -12,7 +12,9 @@ import { record, useRowRates } from "../lib/series.js";
 
 const TOP_ROWS = 5;
 
-function Health({ totals: { missing_nodes: missing, unavailable_partitions: down, under_replicated_partitions: behind } }) {
+function Health({
+  totals: { missing_nodes: missing, unavailable_partitions: down, under_replicated_partitions: behind },
+}) {
   const problems = [
     missing.length && `No response from ${missing.length === 1 ? "node" : "nodes"} ${missing.join(", ")}.`,
     down && `${plural(down, "partition")} unavailable, so the totals are incomplete.`,
@@ -26,9 +28,12 @@ function Health({ totals: { missing_nodes: missing, unavailable_partitions: down
 function Largest({ name, title, columns, total }) {
   const resource = useResource(apiUrl([name], { sort: "-backlog", limit: TOP_ROWS }));
   const rows = useRowRates(resource.data);
-  const all = html`<span class="push"><${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${count(total)}<//></span>`;
+  const links = html`
+    <span class="push" />
+    <${Link} to=${[name]} query=${{ sort: "-backlog", stuck: true }}>Stuck<//>
+    <${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${count(total)}<//>`;
   return html`
-    <${Card} title=${title} tools=${all}>
+    <${Card} title=${title} tools=${links}>
       <${Table} columns=${columns} rows=${rows} empty=${resource.data ? `No ${name} yet.` : (resource.error?.message ?? "Loading…")} />
     <//>`;
 }
@@ -47,7 +52,7 @@ function Totals({ totals, points }) {
     <${Health} totals=${totals} />
     <${Stats} items=${stats} />
     <div class="columns">
-      <${Chart} title="Message rates" points=${points} format=${rate} lines=${{ publish_rate: "Published", consume_rate: "Consumed" }} />
+      <${RateChart} points=${points} />
       <${Chart} title="Backlog and lag" points=${points} lines=${{ backlog: "Queues", lag: "Subscriptions" }} />
     </div>
     <${Largest} name="queues" title="Queues by backlog" columns=${QUEUE_COLUMNS} total=${totals.queues} />

@@ -5,7 +5,7 @@ import { publish } from "../actions/publish.js";
 import { purge } from "../actions/purge.js";
 import { redrive, RedriveProgress } from "../actions/redrive.js";
 import { Link, Stats, Tabs } from "../components/basics.js";
-import { Chart } from "../components/chart.js";
+import { Chart, RateChart } from "../components/chart.js";
 import { QUEUE_COLUMNS } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
@@ -13,9 +13,10 @@ import { Partitions } from "../components/partitions.js";
 import { Discarded, Settings } from "../components/settings.js";
 import { StuckReasons } from "../components/status.js";
 import { apiUrl } from "../lib/api.js";
-import { count, duration, rate, size } from "../lib/format.js";
-import { html } from "../lib/preact.js";
+import { count, duration, size } from "../lib/format.js";
+import { html, useEffect } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
+import { href } from "../lib/router.js";
 import { record } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 import { Leases } from "../messages/leases.js";
@@ -40,23 +41,38 @@ function Details({ path, queue, points, tab }) {
     ${queue.rights.includes("read") && html`<${RedriveProgress} path=${path} />`}
     <${Stats} items=${stats} />
     <${Tabs} path=${path} tabs=${TABS} current=${tab} />
-    ${tab === "activity" && html`
+    ${
+      tab === "activity" &&
+      html`
       <div class="columns">
-        <${Chart} title="Message rates" points=${points} format=${rate} lines=${{ publish_rate: "Published", consume_rate: "Consumed" }} />
+        <${RateChart} points=${points} />
         <${Chart} title="Backlog" points=${points} lines=${{ backlog: "Backlog", leased: "In flight" }} />
       </div>
       <${Partitions} partitions=${queue.partitions_detail} />
-      <${Discarded} counts=${queue.discarded} />`}
+      <${Discarded} counts=${queue.discarded} />`
+    }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
     ${tab === "settings" && html`<${Settings} values=${queue.settings} />`}`;
 }
 
+/** A binding does not say whether its destination is a queue or a topic, so its link always leads here. */
+function RedirectIfTopic({ name }) {
+  const { data } = useResource(apiUrl(["topics", name]), { everyMs: 0 });
+  useEffect(() => {
+    if (data) location.replace(href(["topics", name]));
+  }, [data]);
+  return null;
+}
+
 export function Queue({ path, query: { tab = "activity" } }) {
   const resource = useResource(apiUrl(path));
-  const actions = [publish, pauseOrResume(resource.data?.paused), redrive, purge];
+  // The settings are current, while `paused` can be a second old. They are missing without a quorum.
+  const isPaused = (resource.data?.settings ?? resource.data)?.paused;
+  const actions = [publish, pauseOrResume(isPaused), redrive, purge];
   return html`
     <${ActionHeader} title=${path[1]} parent=${html`<${Link} to=${["queues"]}>Queues<//>`} path=${path} target=${resource.data} actions=${actions} />
+    ${resource.error?.code === "not_found" && html`<${RedirectIfTopic} name=${path[1]} />`}
     <${Loaded} resource=${resource}>
       ${(queue) => html`<${Details} path=${path} queue=${queue} points=${record(resource.url, queue)} tab=${tab} />`}
     <//>`;

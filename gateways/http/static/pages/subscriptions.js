@@ -34,13 +34,16 @@ function Details({ path, subscription, points, tab }) {
     <${Failure} error=${subscription.detail_error} />
     <${Stats} items=${stats} />
     ${kind === "shared" && html`<${Tabs} path=${path} query=${{ kind }} tabs=${SHARED_TABS} current=${tab} />`}
-    ${tab === "activity" && html`
+    ${
+      tab === "activity" &&
+      html`
       <div class="columns">
         <${Chart} title="Message rate" points=${points} format=${rate} lines=${{ consume_rate: "Consumed" }} />
         <${Chart} title="Lag" points=${points} lines=${{ backlog: "Lag", leased: "In flight" }} />
       </div>
       <${Discarded} counts=${detail?.discarded} />
-      ${["group", "stream"].includes(kind) && html`<p><${Link} to=${["groups", subscription.name]}>Offsets and lag by partition<//></p>`}`}
+      ${["group", "stream"].includes(kind) && html`<p><${Link} to=${["groups", subscription.name]}>Offsets and lag by partition<//></p>`}`
+    }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
     ${tab === "settings" && html`<${Settings} values=${detail?.settings} />`}`;

@@ -2,8 +2,15 @@
 import { ActionHeader } from "../actions/actions.js";
 import { publish } from "../actions/publish.js";
 import { Card, Link, Stats, Tabs } from "../components/basics.js";
-import { Chart } from "../components/chart.js";
-import { consumeRateColumn, nameColumn, publishRateColumn, statusColumn, SUBSCRIPTION_COLUMNS, topicColumn } from "../components/columns.js";
+import { Chart, RateChart } from "../components/chart.js";
+import {
+  consumeRateColumn,
+  nameColumn,
+  publishRateColumn,
+  statusColumn,
+  SUBSCRIPTION_COLUMNS,
+  topicColumn,
+} from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
 import { Partitions } from "../components/partitions.js";
@@ -11,7 +18,7 @@ import { Settings } from "../components/settings.js";
 import { StuckReasons } from "../components/status.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, rate, size } from "../lib/format.js";
+import { count, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { record, useRowRates } from "../lib/series.js";
@@ -35,7 +42,10 @@ export const Topics = () => html`
     empty=${html`No topics yet. Create one with <code>plait topic create NAME</code>.`} />`;
 
 function Subscriptions({ topic }) {
-  const rows = useRowRates({ time_ms: topic.time_ms, items: topic.subscriptions.map((each) => ({ ...each, topic: topic.name })) });
+  const rows = useRowRates({
+    time_ms: topic.time_ms,
+    items: topic.subscriptions.map((each) => ({ ...each, topic: topic.name })),
+  });
   const columns = SUBSCRIPTION_COLUMNS.filter((column) => column !== topicColumn);
   return html`<${Card} title="Subscriptions"><${Table} columns=${columns} rows=${rows} empty="This topic has no subscriptions." /><//>`;
 }
@@ -53,13 +63,16 @@ function Details({ path, topic, points, tab }) {
     <${Failure} error=${topic.detail_error} />
     <${Stats} items=${stats} />
     <${Tabs} path=${path} tabs=${TABS} current=${tab} />
-    ${tab === "activity" && html`
+    ${
+      tab === "activity" &&
+      html`
       <div class="columns">
-        <${Chart} title="Message rates" points=${points} format=${rate} lines=${{ publish_rate: "Published", consume_rate: "Consumed" }} />
+        <${RateChart} points=${points} />
         <${Chart} title="Lag" points=${points} lines=${{ backlog: "Largest lag" }} />
       </div>
       <${Subscriptions} topic=${topic} />
-      <${Partitions} partitions=${topic.partitions_detail} />`}
+      <${Partitions} partitions=${topic.partitions_detail} />`
+    }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} isTopic />`}
     ${tab === "settings" && html`<${Settings} values=${topic.settings} />`}`;
 }
