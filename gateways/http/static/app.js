@@ -37,7 +37,10 @@ const PAGES = new Map([
   ["nodes", Nodes],
 ]);
 
-const NoSuchPage = () => html`<${PageHeader} title="No such page" /><${Empty}>Choose a page from the menu.<//>`;
+const NoSuchPage = () => html`
+  <${PageHeader} title="No such page" />
+  <${Empty}>Choose a page from the menu.<//>
+`;
 
 function Page({ route }) {
   const [error] = useErrorBoundary(console.error);
@@ -51,8 +54,15 @@ function App() {
   const route = useRoute();
   const resource = useResource(SESSION_URL, { everyMs: SESSION_REFRESH_MS, refreshOn: SESSION_CHANGED });
   const session = resource.data;
-  if (!session) return html`<div class="card stack login"><${Brand} /><${Loaded} resource=${resource} /></div>`;
-  if (session.login_required && !session.user) return html`<${Login} />`;
+  if (!session)
+    return html`
+      <div class="card stack login">
+        <${Brand} />
+        <${Loaded} resource=${resource} />
+      </div>
+    `;
+  if (session.login_required && !session.user)
+    return html`<${Login} />`;
   // The key discards a page's state, such as an open dialog, when the address names another object.
   const key = address(route.path, { namespace: route.query.namespace });
   return html`
@@ -60,7 +70,8 @@ function App() {
     <div class="shell">
       <${Sidebar} session=${session} route=${route} />
       <main class="stack" tabindex="-1"><${Page} key=${key} route=${route} /></main>
-    </div>`;
+    </div>
+  `;
 }
 
 function focusSearchOnSlash(event) {
@@ -72,4 +83,7 @@ function focusSearchOnSlash(event) {
 
 setTheme(currentTheme());
 addEventListener("keydown", focusSearchOnSlash);
-render(html`<${App} />`, document.getElementById("app"));
+render(
+  html`<${App} />`,
+  document.getElementById("app"),
+);

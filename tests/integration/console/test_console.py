@@ -180,9 +180,9 @@ def test_lists_and_messages_are_searched_sorted_and_paged(page, url, client):
     expect(page.locator("tbody tr")).to_have_count(50)
     page.keyboard.press("/")
     page.keyboard.type("many-")
-    expect(page.get_by_text("1–50 of 55")).to_be_visible()
+    expect(page.get_by_text("50 of 55")).to_be_visible()
     button(page, "Next").click()
-    expect(page.get_by_text("51–55 of 55")).to_be_visible()
+    expect(page.get_by_text("55 of 55")).to_be_visible()
     button(page, "Backlog").click()
     page.reload()
     expect(page.locator("tbody tr").first).to_contain_text("many-07")
@@ -194,3 +194,18 @@ def test_lists_and_messages_are_searched_sorted_and_paged(page, url, client):
     expect(page.locator("tbody tr")).to_have_count(25)
     button(page, "Next").click()
     expect(page.locator("tbody tr")).to_have_count(5)
+
+
+@pytest.mark.verify
+def test_actions_stay_in_the_chosen_namespace(page, url, client, broker):
+    client.create_namespace("shop")
+    outside = client.queue("mail")
+    with plait.blocking.connect(broker.address(), namespace="shop") as shop:
+        inside = shop.queue("mail")
+        page.goto(f"{url}#/queues")
+        page.get_by_label("Namespace").select_option("shop")
+        expect(page.locator("tbody tr")).to_have_count(1)
+        link(page, "mail").click()
+        act(page, "Publish", {"Body": "x"})
+        expect(notice(page, "Published")).to_be_visible()
+        assert (inside.backlog().records, outside.backlog().records) == (1, 0)

@@ -16,8 +16,15 @@ export function ActionHeader({ title, parent, path, target, actions }) {
       setOpen(action);
     }
     return html`
-      <button class=${action.destructive ? "bad" : null} disabled=${isDenied} onClick=${start}
-        title=${isDenied ? `Needs the ${action.right} permission` : null}>${action.name}</button>`;
+      <button
+        class=${action.destructive ? "bad" : null}
+        disabled=${isDenied}
+        onClick=${start}
+        title=${isDenied ? `Needs the ${action.right} permission` : null}
+      >
+        ${action.name}
+      </button>
+    `;
   }
   return html`
     <${PageHeader} title=${title} parent=${parent}>${target && actions.map(button)}<//>
@@ -25,7 +32,13 @@ export function ActionHeader({ title, parent, path, target, actions }) {
     ${
       open &&
       html`
-      <${open.Form} path=${path} target=${target} onClose=${() => setOpen(null)}
-        onDone=${(text, tone = "good") => setResult({ text, tone })} />`
-    }`;
+        <${open.Form}
+          path=${path}
+          target=${target}
+          onClose=${() => setOpen(null)}
+          onDone=${(text, tone = "good") => setResult({ text, tone })}
+        />
+      `
+    }
+  `;
 }

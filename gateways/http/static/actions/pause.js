@@ -6,7 +6,11 @@ import { html } from "../lib/preact.js";
 function action(name, endpoint, effect, result) {
   function Form({ path, target, onDone, onClose }) {
     const send = () => act([...path, endpoint]).then(() => onDone(result));
-    return html`<${FormDialog} title="${name} ${target.name}?" verb=${name} action=${send} onClose=${onClose}><p>${effect}</p><//>`;
+    return html`
+      <${FormDialog} title="${name} ${target.name}?" verb=${name} action=${send} onClose=${onClose}>
+        <p>${effect}</p>
+      <//>
+    `;
   }
   return { name, Form, right: "configure" };
 }

@@ -33,7 +33,8 @@ const OPTIONS = {
   queues: () => html`
     <${Field} name="Delay (s)"><input name="delay_s" type="number" min="0" step="any" /><//>
     <${Field} name="TTL (s)"><input name="ttl_s" type="number" min="0" step="any" /><//>
-    <${Field} name="Priority"><input name="priority" type="number" min="0" /><//>`,
+    <${Field} name="Priority"><input name="priority" type="number" min="0" /><//>
+  `,
   topics: () => html`<${Field} name="Partition"><input name="partition" type="number" min="0" /><//>`,
   exchanges: () => html`<${Field} name="Routing key"><input name="routing_key" /><//>`,
 };
@@ -48,10 +49,19 @@ function Form({ path, target, onDone, onClose }) {
   return html`
     <${FormDialog} title="Publish to ${target.name}" verb="Publish" action=${send} onClose=${onClose}>
       <${Field} name="Body"><textarea name="body" rows="6" spellcheck=${false} /><//>
-      <label class="inline"><input type="checkbox" name="base64" />Decode from Base64</label>
-      <div class="fields"><${Field} name="Key"><input name="key" /><//>${OPTIONS[path[0]]()}</div>
-      <${Field} name="Headers" hint="One name=value per line"><textarea name="headers" rows="2" spellcheck=${false} /><//>
-    <//>`;
+      <label class="inline">
+        <input type="checkbox" name="base64" />
+        Decode from Base64
+      </label>
+      <div class="fields">
+        <${Field} name="Key"><input name="key" /><//>
+        ${OPTIONS[path[0]]()}
+      </div>
+      <${Field} name="Headers" hint="One name=value per line">
+        <textarea name="headers" rows="2" spellcheck=${false} />
+      <//>
+    <//>
+  `;
 }
 
 export const publish = { name: "Publish", Form, right: "write" };

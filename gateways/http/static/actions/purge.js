@@ -15,8 +15,12 @@ function Form({ path, target, onDone, onClose }) {
     <${FormDialog} title="Purge ${target.name}?" verb="Purge" destructive action=${send} onClose=${onClose}>
       <p>This deletes about ${plural(target.backlog - target.leased, "waiting message")} and cannot be undone.</p>
       <${Field} name="Type the queue's name to confirm"><input name="name" required autocomplete="off" /><//>
-      <label class="inline"><input type="checkbox" name="leased" />Also delete messages in flight (${count(target.leased)})</label>
-    <//>`;
+      <label class="inline">
+        <input type="checkbox" name="leased" />
+        Also delete messages in flight (${count(target.leased)})
+      </label>
+    <//>
+  `;
 }
 
 export const purge = { name: "Purge", Form, right: "read", destructive: true };

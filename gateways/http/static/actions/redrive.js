@@ -12,12 +12,16 @@ function Form({ path, target, onClose }) {
     act([...path, "redrive"], { to: to || undefined, limit: limit ? Number(limit) : undefined });
   return html`
     <${FormDialog} title="Redrive ${target.name}?" verb="Redrive" action=${start} onClose=${onClose}>
-      <p>This moves messages out of ${target.name}, which holds ${count(target.backlog)}, so that they are delivered again.</p>
+      <p>
+        This moves messages out of ${target.name}, which holds ${count(target.backlog)}, so that they are delivered
+        again.
+      </p>
       <div class="fields">
         <${Field} name="Target queue" hint="Empty: each message's source"><input name="to" /><//>
         <${Field} name="Limit" hint="Empty: all messages"><input name="limit" type="number" min="1" /><//>
       </div>
-    <//>`;
+    <//>
+  `;
 }
 
 export const redrive = { name: "Redrive", Form, right: "read" };
@@ -39,12 +43,16 @@ export function RedriveProgress({ path }) {
     ...stayed.map(([why, number]) => `${count(number)} stayed (${why}).`),
     ...new Set(partitions.map((each) => each.problem)),
   ];
+  const summary = sentences.filter(Boolean).join(" ");
   return html`
     <${Notice} tone=${stayed.length ? "warning" : "neutral"}>
       <form class="row" onSubmit=${stop.submit}>
-        <span><strong>${state === "running" ? "Redrive" : "Last redrive"} ${state}:</strong> ${sentences.filter(Boolean).join(" ")}</span>
+        <span>
+          <strong>${state === "running" ? "Redrive" : "Last redrive"} ${state}:</strong> ${summary}
+        </span>
         ${state === "running" && html`<button class="push" disabled=${stop.busy}>Stop</button>`}
       </form>
     <//>
-    <${Failure} error=${stop.error} />`;
+    <${Failure} error=${stop.error} />
+  `;
 }

@@ -2,13 +2,18 @@
 import { html, useEffect } from "../lib/preact.js";
 import { href } from "../lib/router.js";
 
-export const Badge = ({ tone = "neutral", title, children }) =>
-  html`<span class="badge ${tone}" title=${title}>${children}</span>`;
+export const Badge = ({ tone = "neutral", title, children }) => html`
+  <span class="badge ${tone}" title=${title}>${children}</span>
+`;
 
 export const Notice = ({ tone, title, children }) => html`
   <div class="notice ${tone}" role=${tone === "bad" ? "alert" : "status"}>
-    ${title && html`<strong>${title}:</strong> `}${children}
-  </div>`;
+    ${
+      title &&
+      html`<strong>${title}:</strong>${" "}`
+    }${children}
+  </div>
+`;
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
@@ -16,33 +21,61 @@ export const Link = ({ to, query, children }) => html`<a href=${href(to, query)}
 
 export const Card = ({ title, tools, children }) => html`
   <section class="card" aria-label=${title}>
-    <header><h2>${title}</h2>${tools}</header>
+    <header>
+      <h2>${title}</h2>
+      ${tools}
+    </header>
     ${children}
-  </section>`;
+  </section>
+`;
 
 /** Headline figures, as [label, value, tone]. */
 export const Stats = ({ items }) => html`
   <dl class="stats">
-    ${items.map(([name, value, tone]) => html`<div class="card"><dt>${name}</dt><dd class=${tone}>${value}</dd></div>`)}
-  </dl>`;
+    ${items.map(
+      ([name, value, tone]) => html`
+        <div class="card">
+          <dt>${name}</dt>
+          <dd class=${tone}>${value}</dd>
+        </div>
+      `,
+    )}
+  </dl>
+`;
 
 /** Names and values, as [name, value]. Those without a value are left out. */
 export const Facts = ({ items }) => html`
   <dl class="facts">
-    ${items.filter(([, value]) => value != null).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}
-  </dl>`;
+    ${items
+      .filter(([, value]) => value != null)
+      .map(
+        ([name, value]) => html`
+          <dt>${name}</dt>
+          <dd>${value}</dd>
+        `,
+      )}
+  </dl>
+`;
 
-export const Field = ({ name, hint, children }) =>
-  html`<label>${name}${children}${hint && html`<small>${hint}</small>`}</label>`;
+export const Field = ({ name, hint, children }) => html`
+  <label>
+    ${name}${children}${
+      hint &&
+      html`<small>${hint}</small>`
+    }
+  </label>
+`;
 
 /** `tabs` maps the values of the page's `tab` parameter to titles. */
 export const Tabs = ({ path, query, tabs, current }) => html`
   <nav class="tabs" aria-label="Sections">
     ${Object.entries(tabs).map(
-      ([tab, title]) =>
-        html`<a href=${href(path, { ...query, tab })} aria-current=${tab === current ? "page" : null}>${title}</a>`,
+      ([tab, title]) => html`
+        <a href=${href(path, { ...query, tab })} aria-current=${tab === current ? "page" : null}>${title}</a>
+      `,
     )}
-  </nav>`;
+  </nav>
+`;
 
 export function PageHeader({ title, parent, children }) {
   useEffect(() => {
@@ -50,7 +83,11 @@ export function PageHeader({ title, parent, children }) {
   }, [title]);
   return html`
     <header class="page-header">
-      <div>${parent}<h1>${title}</h1></div>
+      <div>
+        ${parent}
+        <h1>${title}</h1>
+      </div>
       <div class="row push">${children}</div>
-    </header>`;
+    </header>
+  `;
 }

@@ -64,15 +64,22 @@ export function Chart({ title, points, lines, format = count }) {
   const legend = fields.map(
     (field, i) => html`
       <span>
-        <i style=${{ background: COLOURS[i] }} />${lines[field]} <b>${format(shown?.[field])}</b>
-      </span>`,
+        <i style=${{ background: COLOURS[i] }} />
+        ${lines[field]} <b>${format(shown?.[field])}</b>
+      </span>
+    `,
   );
   return html`
-    <${Card} title=${title} tools=${html`<div class="row push legend">${legend}</div>`}>
+    <${Card}
+      title=${title}
+      tools=${html`<div class="row push legend">${legend}</div>`}
+    >
       <div class="chart" ref=${element} role="img" aria-label="Chart: ${title}" />
-    <//>`;
+    <//>
+  `;
 }
 
 const RATE_LINES = { publish_rate: "Published", consume_rate: "Consumed" };
-export const RateChart = ({ points }) =>
-  html`<${Chart} title="Message rates" points=${points} format=${rate} lines=${RATE_LINES} />`;
+export const RateChart = ({ points }) => html`
+  <${Chart} title="Message rates" points=${points} format=${rate} lines=${RATE_LINES} />
+`;

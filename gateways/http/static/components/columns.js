@@ -22,7 +22,10 @@ export const topicColumn = {
   sort: "topic",
   cell: (row) => html`<${Link} to=${["topics", row.topic]} />`,
 };
-export const statusColumn = { title: "Status", cell: (row) => html`<${Status} of=${row} />` };
+export const statusColumn = {
+  title: "Status",
+  cell: (row) => html`<${Status} of=${row} />`,
+};
 export const publishRateColumn = { title: "Published", number: true, cell: (row) => rate(row.publish_rate) };
 export const consumeRateColumn = { title: "Consumed", number: true, cell: (row) => rate(row.consume_rate) };
 const oldestColumn = numberColumn("Oldest", "oldest_age_ms", (ms) => duration(ms || null));
@@ -43,8 +46,9 @@ export const SUBSCRIPTION_COLUMNS = [
   {
     title: "Name",
     sort: "name",
-    cell: (row) =>
-      html`<${Link} to=${["topics", row.topic, "subscriptions", row.name]} query=${{ kind: row.kind }} />`,
+    cell: (row) => html`
+      <${Link} to=${["topics", row.topic, "subscriptions", row.name]} query=${{ kind: row.kind }} />
+    `,
   },
   topicColumn,
   { title: "Kind", sort: "kind", cell: (row) => SUBSCRIPTION_KINDS[row.kind] ?? label(row.kind) },

@@ -16,8 +16,12 @@ export function Dialog({ title, wide, onClose, children }) {
   }, []);
   return html`
     <dialog ref=${element} class=${wide ? "wide" : null} aria-label=${title}>
-      <div class="stack"><h2>${title}</h2>${children}</div>
-    </dialog>`;
+      <div class="stack">
+        <h2>${title}</h2>
+        ${children}
+      </div>
+    </dialog>
+  `;
 }
 
 /** A form that passes its fields to `action`. It closes on success, and shows the error otherwise. */
@@ -36,5 +40,6 @@ export function FormDialog({ title, verb, destructive, action, onClose, children
           <button class="primary ${destructive ? "bad" : ""}" disabled=${busy}>${verb}</button>
         </div>
       </form>
-    <//>`;
+    <//>
+  `;
 }

@@ -15,7 +15,8 @@ const TITLES = {
 
 /** Shows an ApiError, or the `detail_error` of a response. */
 export const Failure = ({ error }) =>
-  error && html`<${Notice} tone="bad" title=${TITLES[error.code] ?? "Error"}>${error.message ?? error.error}<//>`;
+  error &&
+  html`<${Notice} tone="bad" title=${TITLES[error.code] ?? "Error"}>${error.message ?? error.error}<//>`;
 
 /** Calls `children(data)` once a resource has loaded. Old data stays during an outage, under a warning. */
 export function Loaded({ resource: { data, error }, children }) {
@@ -24,5 +25,11 @@ export function Loaded({ resource: { data, error }, children }) {
     error && { code: error.code, message: `${error.message} The figures below are out of date.` };
   return html`
     <${Failure} error=${stale || error} />
-    ${isShown ? children(data) : !error && html`<${Empty}>Loading…<//>`}`;
+    ${
+      isShown
+        ? children(data)
+        : !error &&
+          html`<${Empty}>Loading…<//>`
+    }
+  `;
 }

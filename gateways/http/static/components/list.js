@@ -27,7 +27,15 @@ function Search({ name, value }) {
       setQuery({ q: target.value, offset: null });
     }, TYPING_PAUSE_MS);
   }
-  return html`<input type="search" aria-label="Search" placeholder="Search ${name} (press /)" value=${typed} onInput=${onInput} />`;
+  return html`
+    <input
+      type="search"
+      aria-label="Search"
+      placeholder="Search ${name} (press /)"
+      value=${typed}
+      onInput=${onInput}
+    />
+  `;
 }
 
 function Pager({ page: { offset, items, total } }) {
@@ -38,7 +46,8 @@ function Pager({ page: { offset, items, total } }) {
       <span>${items.length ? `${count(offset + 1)}–${count(end)}` : 0} of ${count(total)}</span>
       <button class="push" disabled=${!offset} onClick=${go(Math.min(offset, total) - PAGE_ROWS)}>Previous</button>
       <button disabled=${end >= total} onClick=${go(end)}>Next</button>
-    </footer>`;
+    </footer>
+  `;
 }
 
 /** The page for the API's list `name`. */
@@ -49,15 +58,30 @@ export function ListPage({ name, title, columns, empty, canBeStuck }) {
   const toggleStuck = ({ target }) => setQuery({ stuck: target.checked || null, offset: null });
   return html`
     <${PageHeader} title=${title}>
-      ${canBeStuck && html`<label class="inline"><input type="checkbox" checked=${!!stuck} onChange=${toggleStuck} />Only stuck</label>`}
+      ${
+        canBeStuck &&
+        html`
+          <label class="inline">
+            <input type="checkbox" checked=${!!stuck} onChange=${toggleStuck} />
+            Only stuck
+          </label>
+        `
+      }
       <${Search} name=${name} value=${q} />
     <//>
     <${Loaded} resource=${resource}>
       ${(page) => html`
         <section class="card list">
-          <${Table} columns=${columns} rows=${rows} empty=${q || stuck || page.total ? `No ${name} match.` : empty}
-            sort=${sort} onSort=${(field) => setQuery({ sort: field, offset: null })} />
+          <${Table}
+            columns=${columns}
+            rows=${rows}
+            empty=${q || stuck || page.total ? `No ${name} match.` : empty}
+            sort=${sort}
+            onSort=${(field) => setQuery({ sort: field, offset: null })}
+          />
           ${page.total > 0 && html`<${Pager} page=${page} />`}
-        </section>`}
-    <//>`;
+        </section>
+      `}
+    <//>
+  `;
 }

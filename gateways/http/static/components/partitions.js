@@ -6,8 +6,10 @@ import { numberColumn, Table } from "./table.js";
 
 function replicas(partition) {
   return partition.replicas.map((node) => {
-    if (node === partition.leader) return html`<${Badge} tone="good">${node} leader<//>`;
-    if (partition.caught_up.includes(node)) return html`<${Badge}>${node} in sync<//>`;
+    if (node === partition.leader)
+      return html`<${Badge} tone="good">${node} leader<//>`;
+    if (partition.caught_up.includes(node))
+      return html`<${Badge}>${node} in sync<//>`;
     return html`<${Badge} tone="warning">${node} behind<//>`;
   });
 }
@@ -26,4 +28,5 @@ const COLUMNS = [
 ];
 
 export const Partitions = ({ partitions }) =>
-  partitions && html`<${Card} title="Partitions"><${Table} columns=${COLUMNS} rows=${partitions} /><//>`;
+  partitions &&
+  html`<${Card} title="Partitions"><${Table} columns=${COLUMNS} rows=${partitions} /><//>`;

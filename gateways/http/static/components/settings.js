@@ -9,12 +9,24 @@ export function Settings({ title = "Settings", values }) {
   const items = Object.entries(values ?? {}).map(([name, value]) => [name, show(value)]);
   return (
     values &&
-    html`<${Card} title=${title}>${items.length ? html`<${Facts} items=${items} />` : html`<${Empty}>None.<//>`}<//>`
+    html`
+      <${Card} title=${title}>
+        ${
+          items.length
+            ? html`<${Facts} items=${items} />`
+            : html`<${Empty}>None.<//>`
+        }
+      <//>
+    `
   );
 }
 
 export function Discarded({ counts }) {
   const items = Object.entries(counts ?? {}).filter(([, number]) => number > 0);
   if (!items.length) return null;
-  return html`<${Card} title="Discarded messages"><${Facts} items=${items.map(([why, number]) => [why, count(number)])} /><//>`;
+  return html`
+    <${Card} title="Discarded messages">
+      <${Facts} items=${items.map(([why, number]) => [why, count(number)])} />
+    <//>
+  `;
 }

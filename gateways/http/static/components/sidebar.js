@@ -17,8 +17,12 @@ const SECTIONS = {
   nodes: "Nodes",
 };
 
-export const Brand = () =>
-  html`<div class="brand"><img src="/static/logo.svg" width="28" height="28" alt="" />Plait</div>`;
+export const Brand = () => html`
+  <div class="brand">
+    <img src="/static/logo.svg" width="28" height="28" alt="" />
+    Plait
+  </div>
+`;
 
 function Namespaces({ names, current, section }) {
   const open = ({ target }) => location.assign(href([section], { namespace: target.value }));
@@ -27,14 +31,21 @@ function Namespaces({ names, current, section }) {
   );
   return (
     options.length > 1 &&
-    html`<${Field} name="Namespace"><select value=${current} onChange=${open}>${options}</select><//>`
+    html`
+      <${Field} name="Namespace">
+        <select value=${current} onChange=${open}>
+          ${options}
+        </select>
+      <//>
+    `
   );
 }
 
 export function Sidebar({ session, route: { path, query } }) {
   const section = path[2] ?? path[0] ?? "overview";
-  const link = ([name, title]) =>
-    html`<a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>`;
+  const link = ([name, title]) => html`
+    <a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>
+  `;
   return html`
     <aside class="sidebar">
       <${Brand} />
@@ -43,11 +54,22 @@ export function Sidebar({ session, route: { path, query } }) {
         <${Namespaces} names=${session.namespaces} current=${query.namespace ?? ""} section=${section} />
         <${Field} name="Theme">
           <select value=${currentTheme()} onChange=${({ target }) => setTheme(target.value)}>
-            ${["system", "light", "dark"].map((theme) => html`<option value=${theme}>${label(theme)}</option>`)}
+            ${["system", "light", "dark"].map(
+              (theme) => html`<option value=${theme}>${label(theme)}</option>`,
+            )}
           </select>
         <//>
-        ${session.user && html`<div class="row">${session.user}<button class="link push" onClick=${logOut}>Log out</button></div>`}
+        ${
+          session.user &&
+          html`
+            <div class="row">
+              ${session.user}
+              <button class="link push" onClick=${logOut}>Log out</button>
+            </div>
+          `
+        }
         <div>Plait ${session.version}, node ${session.node}</div>
       </footer>
-    </aside>`;
+    </aside>
+  `;
 }

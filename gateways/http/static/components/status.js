@@ -18,8 +18,11 @@ export function Status({ of: { stuck, paused, under_replicated_partitions } }) {
   );
   if (paused && !stuck.some(({ code }) => code === "paused"))
     badges.push(html`<${Badge} tone="warning">Paused<//>`);
-  if (under_replicated_partitions) badges.push(html`<${Badge} tone="warning">Under-replicated<//>`);
-  return badges.length ? badges : html`<${Badge} tone="good">OK<//>`;
+  if (under_replicated_partitions)
+    badges.push(html`<${Badge} tone="warning">Under-replicated<//>`);
+  return badges.length
+    ? badges
+    : html`<${Badge} tone="good">OK<//>`;
 }
 
 /** The broker writes "Cause: explanation", and puts commands between backticks. */
@@ -28,8 +31,16 @@ function Reason({ reason }) {
   const parts = `${explanation} ${reason.advice}`.split("`");
   return html`
     <${Notice} tone=${toneOf(reason)} title=${cause ?? label(reason.code)}>
-      ${parts.map((part, index) => (index % 2 ? html`<code>${part}</code>` : part))}
-    <//>`;
+      ${parts.map((part, index) =>
+        index % 2
+          ? html`<code>${part}</code>`
+          : part,
+      )}
+    <//>
+  `;
 }
 
-export const StuckReasons = ({ reasons }) => reasons.map((reason) => html`<${Reason} reason=${reason} />`);
+export const StuckReasons = ({ reasons }) =>
+  reasons.map(
+    (reason) => html`<${Reason} reason=${reason} />`,
+  );

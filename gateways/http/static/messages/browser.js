@@ -55,18 +55,48 @@ function Filters({ isTopic, query }) {
       ${
         !isTopic &&
         html`
-        <select name="state" aria-label="State" onChange=${({ target }) => target.form.requestSubmit()}>
-          <option value="">Any state</option>
-          ${Object.keys(STATES).map((state) => html`<option value=${state} selected=${state === query.state}>${label(state)}</option>`)}
-        </select>
-        <input name="header" size="16" aria-label="Header" placeholder="Header or name=value" defaultValue=${query.header} />`
+          <select name="state" aria-label="State" onChange=${({ target }) => target.form.requestSubmit()}>
+            <option value="">Any state</option>
+            ${Object.keys(STATES).map(
+              (state) => html`<option value=${state} selected=${state === query.state}>${label(state)}</option>`,
+            )}
+          </select>
+          <input
+            name="header"
+            size="16"
+            aria-label="Header"
+            placeholder="Header or name=value"
+            defaultValue=${query.header}
+          />
+        `
       }
-      <input name="partition" size="7" pattern="[0-9]*" aria-label="Partition" placeholder="Partition" defaultValue=${query.partition} />
-      <input name="offset" size=${isTopic ? 24 : 9} pattern=${isTopic ? "-?[0-9]*" : "[0-9]*"} aria-label="Offset"
-        placeholder=${isTopic ? "Offset, or -10 for the last 10" : "Offset"} defaultValue=${query.offset} />
+      <input
+        name="partition"
+        size="7"
+        pattern="[0-9]*"
+        aria-label="Partition"
+        placeholder="Partition"
+        defaultValue=${query.partition}
+      />
+      <input
+        name="offset"
+        size=${isTopic ? 24 : 9}
+        pattern=${isTopic ? "-?[0-9]*" : "[0-9]*"}
+        aria-label="Offset"
+        placeholder=${isTopic ? "Offset, or -10 for the last 10" : "Offset"}
+        defaultValue=${query.offset}
+      />
       <button>Browse</button>
-      ${!isTopic && html`<button type="button" title="Also for a message that has left" onClick=${showHistory}>History of offset</button>`}
-    </form>`;
+      ${
+        !isTopic &&
+        html`
+          <button type="button" title="Also for a message that has left" onClick=${showHistory}>
+            History of offset
+          </button>
+        `
+      }
+    </form>
+  `;
 }
 
 export function MessageBrowser({ source, isTopic }) {
@@ -76,17 +106,35 @@ export function MessageBrowser({ source, isTopic }) {
   const resource = useResource(apiUrl([...source, "messages"], filters), { everyMs: 0 });
   const columns = isTopic ? CONTENT_COLUMNS : [...CONTENT_COLUMNS, ...DELIVERY_COLUMNS];
   return html`
-    <${Card} title="Messages" tools=${html`<${Filters} isTopic=${isTopic} query=${query} />`}>
+    <${Card}
+      title="Messages"
+      tools=${html`<${Filters} isTopic=${isTopic} query=${query} />`}
+    >
       <${Loaded} resource=${resource}>
         ${(page) => html`
-          <${Table} columns=${columns} rows=${page.messages}
-            empty=${page.after ? "No matches so far. Choose Next to keep searching." : "No messages found."} />
+          <${Table}
+            columns=${columns}
+            rows=${page.messages}
+            empty=${page.after ? "No matches so far. Choose Next to keep searching." : "No messages found."}
+          />
           <footer class="row">
             <span>Browsing does not consume messages or count as a delivery.</span>
             <button class="push" disabled=${!after} onClick=${() => setQuery({ after: null })}>First</button>
             <button disabled=${!page.after} onClick=${() => setQuery({ after: page.after })}>Next</button>
-          </footer>`}
+          </footer>
+        `}
       <//>
     <//>
-    ${message && html`<${MessageDialog} key=${message} source=${source} id=${message} onClose=${() => setQuery({ message: null })} />`}`;
+    ${
+      message &&
+      html`
+        <${MessageDialog}
+          key=${message}
+          source=${source}
+          id=${message}
+          onClose=${() => setQuery({ message: null })}
+        />
+      `
+    }
+  `;
 }

@@ -30,7 +30,8 @@ const visible = (text) =>
 
 /** One line, cut short unless `whole`. */
 export function Inline({ bytes, whole }) {
-  if (!bytes?.size_bytes) return html`<span class="muted">${bytes ? "empty" : "–"}</span>`;
+  if (!bytes?.size_bytes)
+    return html`<span class="muted">${bytes ? "empty" : "–"}</span>`;
   const text =
     bytes.encoding === "text" ? visible(bytes.data) : `binary: ${hex(decode(bytes).subarray(0, HEX_BYTES_MAX))}`;
   const shown = whole ? text : text.slice(0, PREVIEW_CHARACTERS);
@@ -50,10 +51,19 @@ export function Body({ bytes, fileName }) {
   return html`
     <div class="row">
       <h3>Body</h3>
-      <span class="muted">${size(bytes.size_bytes)}, ${isText ? "text" : "binary"}${isCut && "; only the start is shown"}</span>
+      <span class="muted">
+        ${size(bytes.size_bytes)}, ${isText ? "text" : "binary"}${isCut && "; only the start is shown"}
+      </span>
       <span class="push" />
-      ${isText && html`<button class="link" onClick=${() => setAsHex(!asHex)}>Show as ${asHex ? "text" : "hex"}</button>`}
-      ${!bytes.truncated && html`<button class="link" onClick=${() => download(bytes, fileName)}>Download</button>`}
+      ${
+        isText &&
+        html`<button class="link" onClick=${() => setAsHex(!asHex)}>Show as ${asHex ? "text" : "hex"}</button>`
+      }
+      ${
+        !bytes.truncated &&
+        html`<button class="link" onClick=${() => download(bytes, fileName)}>Download</button>`
+      }
     </div>
-    <pre tabindex="0" aria-label="Body">${asHex ? hexDump(decode(bytes)) : visible(bytes.data)}</pre>`;
+    <pre tabindex="0" aria-label="Body">${asHex ? hexDump(decode(bytes)) : visible(bytes.data)}</pre>
+  `;
 }

@@ -22,7 +22,9 @@ export function Leases({ source }) {
       <${Loaded} resource=${resource}>
         ${({ ranges, after }) => html`
           <${Table} columns=${COLUMNS} rows=${ranges} empty="No consumer holds a message." />
-          ${after && html`<footer>Only the first ${ranges.length} ranges are shown.</footer>`}`}
+          ${after && html`<footer>Only the first ${ranges.length} ranges are shown.</footer>`}
+        `}
       <//>
-    <//>`;
+    <//>
+  `;
 }

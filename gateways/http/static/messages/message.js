@@ -32,7 +32,8 @@ function Event({ event }) {
     <li>
       <b>${EVENTS[event.what] ?? label(event.what)}</b> <span class="muted">${time(event.at_ms)}</span>
       <div class="muted">${details.filter(Boolean).join(", ")}</div>
-    </li>`;
+    </li>
+  `;
 }
 
 function History({ trace }) {
@@ -40,19 +41,34 @@ function History({ trace }) {
   const since = Math.max(trace.known_since_ms, trace.acks_since_ms);
   return html`
     <h3>History</h3>
-    <ol class="timeline" aria-label="History">${[...published, ...trace.events].map((event) => html`<${Event} event=${event} />`)}</ol>
-    ${since > (trace.published_ms ?? 0) && html`<p class="muted">Events before ${time(since)} may be missing.</p>`}`;
+    <ol class="timeline" aria-label="History">
+      ${[...published, ...trace.events].map(
+        (event) => html`<${Event} event=${event} />`,
+      )}
+    </ol>
+    ${since > (trace.published_ms ?? 0) && html`<p class="muted">Events before ${time(since)} may be missing.</p>`}
+  `;
 }
 
 function Content({ message }) {
-  const headers = message.headers.map(({ name, value }) => [name, html`<${Inline} bytes=${value} whole />`]);
+  const headers = message.headers.map(({ name, value }) => [
+    name,
+    html`<${Inline} bytes=${value} whole />`,
+  ]);
   return html`
-    ${headers.length > 0 && html`<h3>Headers</h3><${Facts} items=${headers} />`}
+    ${
+      headers.length > 0 &&
+      html`
+        <h3>Headers</h3>
+        <${Facts} items=${headers} />
+      `
+    }
     ${
       message.value
         ? html`<${Body} bytes=${message.value} fileName="message-${message.partition}-${message.offset}.bin" />`
         : html`<p class="muted">The body is null.</p>`
-    }`;
+    }
+  `;
 }
 
 /** `id` is "PARTITION:OFFSET". */
@@ -61,7 +77,11 @@ export function MessageDialog({ source, id, onClose }) {
   const facts = ({ message, state }) => [
     ["State", state && label(state)],
     ["Timestamp", message && time(message.timestamp_ms)],
-    ["Key", message?.key && html`<${Inline} bytes=${message.key} whole />`],
+    [
+      "Key",
+      message?.key &&
+        html`<${Inline} bytes=${message.key} whole />`,
+    ],
     ["Deliveries", message?.deliveries],
     ["Expires", message?.expires_at_ms && time(message.expires_at_ms)],
   ];
@@ -70,9 +90,15 @@ export function MessageDialog({ source, id, onClose }) {
       <${Loaded} resource=${resource}>
         ${(found) => html`
           <${Facts} items=${facts(found)} />
-          ${found.message ? html`<${Content} message=${found.message} />` : html`<p class="muted">The content is not available.</p>`}
-          ${found.events && html`<${History} trace=${found} />`}`}
+          ${
+            found.message
+              ? html`<${Content} message=${found.message} />`
+              : html`<p class="muted">The content is not available.</p>`
+          }
+          ${found.events && html`<${History} trace=${found} />`}
+        `}
       <//>
       <div class="row end"><button onClick=${onClose}>Close</button></div>
-    <//>`;
+    <//>
+  `;
 }

@@ -18,5 +18,6 @@ const COLUMNS = [
   numberColumn("Received", "bytes_received", size),
 ];
 
-export const Connections = () =>
-  html`<${ListPage} name="connections" title="Connections" columns=${COLUMNS} empty="No clients are connected." />`;
+export const Connections = () => html`
+  <${ListPage} name="connections" title="Connections" columns=${COLUMNS} empty="No clients are connected." />
+`;

@@ -15,18 +15,25 @@ const BINDING_ROWS_MAX = 500;
 const FLAGS = ["durable", "auto_delete", "internal"];
 
 const flags = (exchange) =>
-  FLAGS.filter((flag) => exchange[flag]).map((flag) => html`<${Badge}>${label(flag)}<//>`);
+  FLAGS.filter((flag) => exchange[flag]).map(
+    (flag) => html`<${Badge}>${label(flag)}<//>`,
+  );
 const argumentsColumn = {
   title: "Arguments",
   cell: (row) =>
-    Object.keys(row.arguments ?? {}).length ? html`<code>${JSON.stringify(row.arguments)}</code>` : text(null),
+    Object.keys(row.arguments ?? {}).length
+      ? html`<code>${JSON.stringify(row.arguments)}</code>`
+      : text(null),
 };
 
 const COLUMNS = [
   {
     title: "Name",
     sort: "name",
-    cell: ({ name }) => (name ? html`<${Link} to=${["exchanges", name]} />` : "(default)"),
+    cell: ({ name }) =>
+      name
+        ? html`<${Link} to=${["exchanges", name]} />`
+        : "(default)",
   },
   { title: "Type", sort: "type", cell: (row) => row.type },
   { title: "Flags", cell: flags },
@@ -40,8 +47,9 @@ const BINDING_COLUMNS = [
   argumentsColumn,
 ];
 
-export const Exchanges = () =>
-  html`<${ListPage} name="exchanges" title="Exchanges" columns=${COLUMNS} empty="No exchanges in this namespace." />`;
+export const Exchanges = () => html`
+  <${ListPage} name="exchanges" title="Exchanges" columns=${COLUMNS} empty="No exchanges in this namespace." />
+`;
 
 function Details({ exchange }) {
   const { bindings } = exchange;
@@ -55,18 +63,40 @@ function Details({ exchange }) {
     <${Card} title="Bindings">
       ${
         bindings
-          ? html`<${Table} columns=${BINDING_COLUMNS} rows=${bindings.slice(0, BINDING_ROWS_MAX)} empty="This exchange has no bindings." />`
+          ? html`
+              <${Table}
+                columns=${BINDING_COLUMNS}
+                rows=${bindings.slice(0, BINDING_ROWS_MAX)}
+                empty="This exchange has no bindings."
+              />
+            `
           : html`<${Empty}>Listing the bindings needs the read permission.<//>`
       }
-      ${bindings?.length > BINDING_ROWS_MAX && html`<footer>${BINDING_ROWS_MAX} of ${count(bindings.length)}</footer>`}
+      ${
+        bindings?.length > BINDING_ROWS_MAX &&
+        html`<footer>${BINDING_ROWS_MAX} of ${count(bindings.length)}</footer>`
+      }
     <//>
-    ${Object.keys(exchange.arguments ?? {}).length > 0 && html`<${Settings} title="Arguments" values=${exchange.arguments} />`}`;
+    ${
+      Object.keys(exchange.arguments ?? {}).length > 0 &&
+      html`<${Settings} title="Arguments" values=${exchange.arguments} />`
+    }
+  `;
 }
 
 export function Exchange({ path }) {
   const resource = useResource(apiUrl(path));
   const parent = html`<${Link} to=${["exchanges"]}>Exchanges<//>`;
   return html`
-    <${ActionHeader} title=${path[1]} parent=${parent} path=${path} target=${resource.data} actions=${resource.data?.internal ? [] : [publish]} />
-    <${Loaded} resource=${resource}>${(exchange) => html`<${Details} exchange=${exchange} />`}<//>`;
+    <${ActionHeader}
+      title=${path[1]}
+      parent=${parent}
+      path=${path}
+      target=${resource.data}
+      actions=${resource.data?.internal ? [] : [publish]}
+    />
+    <${Loaded} resource=${resource}>
+      ${(exchange) => html`<${Details} exchange=${exchange} />`}
+    <//>
+  `;
 }

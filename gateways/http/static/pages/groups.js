@@ -29,8 +29,13 @@ const OFFSET_COLUMNS = [
 ];
 
 export const Groups = () => html`
-  <${ListPage} name="groups" title="Consumer groups" columns=${COLUMNS}
-    empty="No consumer groups yet. Redis groups are listed under Subscriptions." />`;
+  <${ListPage}
+    name="groups"
+    title="Consumer groups"
+    columns=${COLUMNS}
+    empty="No consumer groups yet. Redis groups are listed under Subscriptions."
+  />
+`;
 
 function Details({ group, points }) {
   const stats = [
@@ -43,12 +48,26 @@ function Details({ group, points }) {
     <${Failure} error=${group.detail_error} />
     <${Stats} items=${stats} />
     <${Chart} title="Lag" points=${points} lines=${{ lag: "Lag" }} />
-    ${group.offsets && html`<${Card} title="Offsets"><${Table} columns=${OFFSET_COLUMNS} rows=${group.offsets} empty="No committed offsets." /><//>`}`;
+    ${
+      group.offsets &&
+      html`
+        <${Card} title="Offsets">
+          <${Table} columns=${OFFSET_COLUMNS} rows=${group.offsets} empty="No committed offsets." />
+        <//>
+      `
+    }
+  `;
 }
 
 export function Group({ path }) {
   const resource = useResource(apiUrl(path));
   return html`
-    <${PageHeader} title=${path[1]} parent=${html`<${Link} to=${["groups"]}>Consumer groups<//>`} />
-    <${Loaded} resource=${resource}>${(group) => html`<${Details} group=${group} points=${record(resource.url, group)} />`}<//>`;
+    <${PageHeader}
+      title=${path[1]}
+      parent=${html`<${Link} to=${["groups"]}>Consumer groups<//>`}
+    />
+    <${Loaded} resource=${resource}>
+      ${(group) => html`<${Details} group=${group} points=${record(resource.url, group)} />`}
+    <//>
+  `;
 }

@@ -18,8 +18,11 @@ export function Login() {
       <${Brand} />
       <p class="muted">Log in as a user of this broker.</p>
       <${Field} name="User"><input ref=${first} name="user" autocomplete="username" required /><//>
-      <${Field} name="Password"><input name="password" type="password" autocomplete="current-password" required /><//>
+      <${Field} name="Password">
+        <input name="password" type="password" autocomplete="current-password" required />
+      <//>
       <${Failure} error=${error} />
       <button class="primary" disabled=${busy}>Log in</button>
-    </form>`;
+    </form>
+  `;
 }

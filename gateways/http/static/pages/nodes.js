@@ -10,8 +10,10 @@ import { useResource } from "../lib/requests.js";
 const LAGGING_ROWS_MAX = 100;
 
 function state(node) {
-  if (!node.heard) return html`<${Badge} tone="bad">Unreachable<//>`;
-  if (node.not_ready?.length) return html`<${Badge} tone="warning">Not ready<//>`;
+  if (!node.heard)
+    return html`<${Badge} tone="bad">Unreachable<//>`;
+  if (node.not_ready?.length)
+    return html`<${Badge} tone="warning">Not ready<//>`;
   return html`<${Badge} tone=${node.state === "active" ? "good" : "neutral"}>${label(node.state)}<//>`;
 }
 
@@ -36,8 +38,18 @@ const LAGGING_COLUMNS = [
 ];
 
 const Problems = ({ node }) => html`
-  ${node.not_ready?.map((reason) => html`<${Notice} tone="warning" title="Node ${node.node} is not ready">${reason}<//>`)}
-  ${node.fenced > 0 && html`<${Notice} tone="bad" title="Node ${node.node}">${plural(node.fenced, "replica")} damaged or failed. See the node's log.<//>`}`;
+  ${node.not_ready?.map(
+    (reason) => html`<${Notice} tone="warning" title="Node ${node.node} is not ready">${reason}<//>`,
+  )}
+  ${
+    node.fenced > 0 &&
+    html`
+      <${Notice} tone="bad" title="Node ${node.node}">
+        ${plural(node.fenced, "replica")} damaged or failed. See the node's log.
+      <//>
+    `
+  }
+`;
 
 function Cluster({ status: { nodes, catalogue_leader: leader } }) {
   const total = (field) => nodes.reduce((sum, node) => sum + (node[field] ?? 0), 0);
@@ -53,18 +65,33 @@ function Cluster({ status: { nodes, catalogue_leader: leader } }) {
     ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
   ];
   return html`
-    ${nodes.map((node) => html`<${Problems} node=${node} />`)}
+    ${nodes.map(
+      (node) => html`<${Problems} node=${node} />`,
+    )}
     <${Stats} items=${stats} />
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
     <${Card} title="Lagging replicas">
-      <${Table} columns=${LAGGING_COLUMNS} rows=${lagging.slice(0, LAGGING_ROWS_MAX)} empty="No leader reports a lagging replica." />
-      ${lagging.length > LAGGING_ROWS_MAX && html`<footer>${LAGGING_ROWS_MAX} of ${count(lagging.length)}</footer>`}
-    <//>`;
+      <${Table}
+        columns=${LAGGING_COLUMNS}
+        rows=${lagging.slice(0, LAGGING_ROWS_MAX)}
+        empty="No leader reports a lagging replica."
+      />
+      ${
+        lagging.length > LAGGING_ROWS_MAX &&
+        html`<footer>${LAGGING_ROWS_MAX} of ${count(lagging.length)}</footer>`
+      }
+    <//>
+  `;
 }
 
 export function Nodes() {
   const resource = useResource(apiUrl(["nodes"]));
   return html`
-    <${PageHeader} title="Nodes">${resource.data && html`<span class="muted">Cluster ${resource.data.cluster_id}</span>`}<//>
-    <${Loaded} resource=${resource}>${(status) => html`<${Cluster} status=${status} />`}<//>`;
+    <${PageHeader} title="Nodes">
+      ${resource.data && html`<span class="muted">Cluster ${resource.data.cluster_id}</span>`}
+    <//>
+    <${Loaded} resource=${resource}>
+      ${(status) => html`<${Cluster} status=${status} />`}
+    <//>
+  `;
 }

@@ -22,7 +22,10 @@ function Health({
   ].filter(Boolean);
   if (!problems.length) return null;
   return html`
-    <${Notice} tone=${down ? "bad" : "warning"} title="Cluster degraded">${problems.join(" ")} <${Link} to=${["nodes"]}>See the nodes<//><//>`;
+    <${Notice} tone=${down ? "bad" : "warning"} title="Cluster degraded">
+      ${problems.join(" ")} <${Link} to=${["nodes"]}>See the nodes<//>
+    <//>
+  `;
 }
 
 function Largest({ name, title, columns, total }) {
@@ -31,11 +34,17 @@ function Largest({ name, title, columns, total }) {
   const links = html`
     <span class="push" />
     <${Link} to=${[name]} query=${{ sort: "-backlog", stuck: true }}>Stuck<//>
-    <${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${count(total)}<//>`;
+    <${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${count(total)}<//>
+  `;
   return html`
     <${Card} title=${title} tools=${links}>
-      <${Table} columns=${columns} rows=${rows} empty=${resource.data ? `No ${name} yet.` : (resource.error?.message ?? "Loading…")} />
-    <//>`;
+      <${Table}
+        columns=${columns}
+        rows=${rows}
+        empty=${resource.data ? `No ${name} yet.` : (resource.error?.message ?? "Loading…")}
+      />
+    <//>
+  `;
 }
 
 function Totals({ totals, points }) {
@@ -56,12 +65,21 @@ function Totals({ totals, points }) {
       <${Chart} title="Backlog and lag" points=${points} lines=${{ backlog: "Queues", lag: "Subscriptions" }} />
     </div>
     <${Largest} name="queues" title="Queues by backlog" columns=${QUEUE_COLUMNS} total=${totals.queues} />
-    <${Largest} name="subscriptions" title="Subscriptions by lag" columns=${SUBSCRIPTION_COLUMNS} total=${totals.subscriptions} />`;
+    <${Largest}
+      name="subscriptions"
+      title="Subscriptions by lag"
+      columns=${SUBSCRIPTION_COLUMNS}
+      total=${totals.subscriptions}
+    />
+  `;
 }
 
 export function Overview() {
   const resource = useResource(apiUrl(["overview"]));
   return html`
     <${PageHeader} title="Overview" />
-    <${Loaded} resource=${resource}>${(totals) => html`<${Totals} totals=${totals} points=${record(resource.url, totals)} />`}<//>`;
+    <${Loaded} resource=${resource}>
+      ${(totals) => html`<${Totals} totals=${totals} points=${record(resource.url, totals)} />`}
+    <//>
+  `;
 }

@@ -24,8 +24,14 @@ import { Leases } from "../messages/leases.js";
 const TABS = { activity: "Activity", messages: "Messages", leases: "In flight", settings: "Settings" };
 
 export const Queues = () => html`
-  <${ListPage} name="queues" title="Queues" columns=${QUEUE_COLUMNS} canBeStuck
-    empty=${html`No queues yet. Create one with <code>plait queue create NAME</code>.`} />`;
+  <${ListPage}
+    name="queues"
+    title="Queues"
+    columns=${QUEUE_COLUMNS}
+    canBeStuck
+    empty=${html`No queues yet. Create one with <code>plait queue create NAME</code>.`}
+  />
+`;
 
 function Details({ path, queue, points, tab }) {
   const stats = [
@@ -44,16 +50,18 @@ function Details({ path, queue, points, tab }) {
     ${
       tab === "activity" &&
       html`
-      <div class="columns">
-        <${RateChart} points=${points} />
-        <${Chart} title="Backlog" points=${points} lines=${{ backlog: "Backlog", leased: "In flight" }} />
-      </div>
-      <${Partitions} partitions=${queue.partitions_detail} />
-      <${Discarded} counts=${queue.discarded} />`
+        <div class="columns">
+          <${RateChart} points=${points} />
+          <${Chart} title="Backlog" points=${points} lines=${{ backlog: "Backlog", leased: "In flight" }} />
+        </div>
+        <${Partitions} partitions=${queue.partitions_detail} />
+        <${Discarded} counts=${queue.discarded} />
+      `
     }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
-    ${tab === "settings" && html`<${Settings} values=${queue.settings} />`}`;
+    ${tab === "settings" && html`<${Settings} values=${queue.settings} />`}
+  `;
 }
 
 /** A binding does not say whether its destination is a queue or a topic, so its link always leads here. */
@@ -71,9 +79,18 @@ export function Queue({ path, query: { tab = "activity" } }) {
   const isPaused = (resource.data?.settings ?? resource.data)?.paused;
   const actions = [publish, pauseOrResume(isPaused), redrive, purge];
   return html`
-    <${ActionHeader} title=${path[1]} parent=${html`<${Link} to=${["queues"]}>Queues<//>`} path=${path} target=${resource.data} actions=${actions} />
+    <${ActionHeader}
+      title=${path[1]}
+      parent=${html`<${Link} to=${["queues"]}>Queues<//>`}
+      path=${path}
+      target=${resource.data}
+      actions=${actions}
+    />
     ${resource.error?.code === "not_found" && html`<${RedirectIfTopic} name=${path[1]} />`}
     <${Loaded} resource=${resource}>
-      ${(queue) => html`<${Details} path=${path} queue=${queue} points=${record(resource.url, queue)} tab=${tab} />`}
-    <//>`;
+      ${(queue) => html`
+        <${Details} path=${path} queue=${queue} points=${record(resource.url, queue)} tab=${tab} />
+      `}
+    <//>
+  `;
 }

@@ -17,8 +17,14 @@ import { Leases } from "../messages/leases.js";
 const SHARED_TABS = { activity: "Activity", messages: "Messages", leases: "In flight", settings: "Settings" };
 
 export const Subscriptions = () => html`
-  <${ListPage} name="subscriptions" title="Subscriptions" columns=${SUBSCRIPTION_COLUMNS} canBeStuck
-    empty="No subscriptions yet. They appear when a client subscribes to a topic." />`;
+  <${ListPage}
+    name="subscriptions"
+    title="Subscriptions"
+    columns=${SUBSCRIPTION_COLUMNS}
+    canBeStuck
+    empty="No subscriptions yet. They appear when a client subscribes to a topic."
+  />
+`;
 
 function Details({ path, subscription, points, tab }) {
   const { kind, detail } = subscription;
@@ -37,16 +43,21 @@ function Details({ path, subscription, points, tab }) {
     ${
       tab === "activity" &&
       html`
-      <div class="columns">
-        <${Chart} title="Message rate" points=${points} format=${rate} lines=${{ consume_rate: "Consumed" }} />
-        <${Chart} title="Lag" points=${points} lines=${{ backlog: "Lag", leased: "In flight" }} />
-      </div>
-      <${Discarded} counts=${detail?.discarded} />
-      ${["group", "stream"].includes(kind) && html`<p><${Link} to=${["groups", subscription.name]}>Offsets and lag by partition<//></p>`}`
+        <div class="columns">
+          <${Chart} title="Message rate" points=${points} format=${rate} lines=${{ consume_rate: "Consumed" }} />
+          <${Chart} title="Lag" points=${points} lines=${{ backlog: "Lag", leased: "In flight" }} />
+        </div>
+        <${Discarded} counts=${detail?.discarded} />
+        ${
+          ["group", "stream"].includes(kind) &&
+          html`<p><${Link} to=${["groups", subscription.name]}>Offsets and lag by partition<//></p>`
+        }
+      `
     }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
-    ${tab === "settings" && html`<${Settings} values=${detail?.settings} />`}`;
+    ${tab === "settings" && html`<${Settings} values=${detail?.settings} />`}
+  `;
 }
 
 export function Subscription({ path, query: { kind, tab = "activity" } }) {
@@ -55,6 +66,9 @@ export function Subscription({ path, query: { kind, tab = "activity" } }) {
   return html`
     <${PageHeader} title=${path[3]} parent=${parent} />
     <${Loaded} resource=${resource}>
-      ${(found) => html`<${Details} path=${path} subscription=${found} points=${record(resource.url, found)} tab=${tab} />`}
-    <//>`;
+      ${(found) => html`
+        <${Details} path=${path} subscription=${found} points=${record(resource.url, found)} tab=${tab} />
+      `}
+    <//>
+  `;
 }

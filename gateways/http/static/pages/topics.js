@@ -38,8 +38,14 @@ const COLUMNS = [
 ];
 
 export const Topics = () => html`
-  <${ListPage} name="topics" title="Topics" columns=${COLUMNS} canBeStuck
-    empty=${html`No topics yet. Create one with <code>plait topic create NAME</code>.`} />`;
+  <${ListPage}
+    name="topics"
+    title="Topics"
+    columns=${COLUMNS}
+    canBeStuck
+    empty=${html`No topics yet. Create one with <code>plait topic create NAME</code>.`}
+  />
+`;
 
 function Subscriptions({ topic }) {
   const rows = useRowRates({
@@ -47,7 +53,11 @@ function Subscriptions({ topic }) {
     items: topic.subscriptions.map((each) => ({ ...each, topic: topic.name })),
   });
   const columns = SUBSCRIPTION_COLUMNS.filter((column) => column !== topicColumn);
-  return html`<${Card} title="Subscriptions"><${Table} columns=${columns} rows=${rows} empty="This topic has no subscriptions." /><//>`;
+  return html`
+    <${Card} title="Subscriptions">
+      <${Table} columns=${columns} rows=${rows} empty="This topic has no subscriptions." />
+    <//>
+  `;
 }
 
 function Details({ path, topic, points, tab }) {
@@ -66,22 +76,33 @@ function Details({ path, topic, points, tab }) {
     ${
       tab === "activity" &&
       html`
-      <div class="columns">
-        <${RateChart} points=${points} />
-        <${Chart} title="Lag" points=${points} lines=${{ backlog: "Largest lag" }} />
-      </div>
-      <${Subscriptions} topic=${topic} />
-      <${Partitions} partitions=${topic.partitions_detail} />`
+        <div class="columns">
+          <${RateChart} points=${points} />
+          <${Chart} title="Lag" points=${points} lines=${{ backlog: "Largest lag" }} />
+        </div>
+        <${Subscriptions} topic=${topic} />
+        <${Partitions} partitions=${topic.partitions_detail} />
+      `
     }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} isTopic />`}
-    ${tab === "settings" && html`<${Settings} values=${topic.settings} />`}`;
+    ${tab === "settings" && html`<${Settings} values=${topic.settings} />`}
+  `;
 }
 
 export function Topic({ path, query: { tab = "activity" } }) {
   const resource = useResource(apiUrl(path));
   return html`
-    <${ActionHeader} title=${path[1]} parent=${html`<${Link} to=${["topics"]}>Topics<//>`} path=${path} target=${resource.data} actions=${[publish]} />
+    <${ActionHeader}
+      title=${path[1]}
+      parent=${html`<${Link} to=${["topics"]}>Topics<//>`}
+      path=${path}
+      target=${resource.data}
+      actions=${[publish]}
+    />
     <${Loaded} resource=${resource}>
-      ${(topic) => html`<${Details} path=${path} topic=${topic} points=${record(resource.url, topic)} tab=${tab} />`}
-    <//>`;
+      ${(topic) => html`
+        <${Details} path=${path} topic=${topic} points=${record(resource.url, topic)} tab=${tab} />
+      `}
+    <//>
+  `;
 }
