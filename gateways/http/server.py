@@ -58,6 +58,9 @@ class HttpGateway(HttpListener):
         super().on_closed(connection)
         self.clients.pop(connection.number, None)
 
+    def on_internal_error(self, connection: Connection, error: Exception) -> None:
+        self._log.error("connection failed", connection=connection.number, exc_info=error)
+
     def handle(self, request: HttpRequest) -> None:
         scope = trio.CancelScope()
         if request.method in READ_METHODS:  # a change is completed even if its client leaves
