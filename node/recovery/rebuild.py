@@ -157,7 +157,11 @@ class Recovery:
                 "The catalogue is lost, with all names, settings, exchanges and users. Authentication is off."
             )
         elif source is not None and source.has_gaps:
-            self._warnings.append("Some changes to the catalogue are lost. Check settings, users and permissions.")
+            authentication = "on" if self._catalogue.accounts.enabled else "off"
+            self._warnings.append(
+                "Some changes to the catalogue are lost. Check settings, users and permissions. "
+                f"Authentication is {authentication}."
+            )
 
     def _matches_logs(self, source: SurvivingLog) -> bool:
         """Return whether the catalogue assigns to its node exactly the groups that the node has logs of."""

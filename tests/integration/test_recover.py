@@ -241,6 +241,33 @@ async def test_partitions_that_are_missing_here_do_not_break_offsets_or_dead_let
 
 
 @pytest.mark.verify
+async def test_survivor_keeps_its_uncommitted_tail_and_merging_prefers_the_newer_log(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.node(1).broker.admin.create("topic", "events", {}).wait()
+        leader = await cluster.leader("events")
+        lagging, other = (node.node_id for node in cluster.nodes if node is not leader)
+        publish = leader.broker.publisher.publish
+        await publish("events", 0, batch_of(b"everywhere"), "c").wait()
+        await cluster.agreed("events")
+        await cluster.kill(lagging)
+        await publish("events", 0, batch_of(b"majority"), "c").wait()
+        await cluster.kill(other)
+        log = cluster.log(leader.node_id, "events")
+        index = log.last_index
+        publish("events", 0, batch_of(b"uncommitted"), "c")
+        await until(lambda: log.last_index > index)
+        await log.snapshot_now()
+        await cluster.kill(leader.node_id)
+    folder = tmp_path / f"node-{lagging}"
+    alone = topics(await run_recover(folder, dry_run=True))["events"]
+    assert (alone.messages, alone.unconfirmed_partitions) == (1, [0])
+    merged = topics(await run_recover(folder, tmp_path / f"node-{leader.node_id}"))["events"]
+    assert (merged.messages, merged.unconfirmed_partitions) == (3, [])
+    async with running_node(folder) as node:
+        assert await read_all(node.broker, "events") == [b"everywhere", b"majority", b"uncommitted"]
+
+
+@pytest.mark.verify
 async def test_learner_recovers_while_replicas_are_moving(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
