@@ -54,8 +54,9 @@ from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
 from node.metadata.feature_upgrade import FeatureUpgrader
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
-from node.metadata.join import JoinHandler, check_cluster, join_cluster
+from node.metadata.join import JoinHandler, ask_members, join_cluster
 from node.metadata.peer_addresses import PeerAddresses
+from node.metadata.rejoin import AddressExchange, replace_initial_node
 from node.metadata.service import Metadata
 from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, Health
 from node.monitoring.resource_monitor import ResourceMonitor
@@ -197,13 +198,21 @@ class Node:
         if settings.secret:
             self._key = await environment.tasks.offload("secret", partial(ClusterKey, settings.secret))
         identity = found or await self._create_identity()
+        if settings.initial is not None and not identity.founders:
+            identity = await self._take_initial_place(identity, settings.initial)
+            settings = self._settings
         self._check_identity(identity)
         self._identity = IdentityFile(environment, identity)
-        if found is not None and settings.join:
-            await check_cluster(environment, settings.join, self._join_request(identity), self._key)
+        if found is not None and settings.join:  # fails if they belong to another cluster
+            await ask_members(environment, settings.join, self._join_request(identity), self._key)
         await self._connect_peers()
         health.peers, health.stage = self.peers, REGISTERING
+        exchange = AddressExchange(environment, self.peers, self._peer_addresses, self._peer)
+        if settings.join:
+            environment.tasks.spawn("rejoin", exchange.run, settings.join, self._join_request(identity), self._key)
         await self._open_catalogue()
+        exchange.stop()
+        self._peer_addresses.on_registered(self.metadata.catalogue)
         health.stage = OPENING
         await self._open_replicas()
         if settings.authentication is not None:
@@ -252,6 +261,16 @@ class Node:
             return NodeIdentity(settings.node_id, disk, 0, cluster=_name_of_cluster(settings.initial))
         alone = NodeIdentity(settings.node_id, disk, 0, founders={settings.node_id: disk})
         return replace(alone, cluster=alone.cluster_id)
+
+    async def _take_initial_place(self, identity: NodeIdentity, initial: Mapping[int, Address]) -> NodeIdentity:
+        """Treat `initial` as a join list if this node replaces one of its members."""
+        others = [address for node, address in initial.items() if node != self._settings.node_id]
+        if others and identity.node_id == self._settings.node_id and not self.store.groups():
+            join = self._join_request(identity)
+            identity = await replace_initial_node(self._environment, identity, others, join, self._key)
+        if identity.node_id > max(initial):
+            self._settings = replace(self._settings, initial=None, join=others)
+        return identity
 
     def _join_request(self, identity: NodeIdentity) -> Join:
         settings = self._settings
@@ -302,9 +321,7 @@ class Node:
         await self._listen()
         self._peer_addresses.connect_all(identity.addresses)
         if settings.initial is not None:
-            self._peer_addresses.connect_all(
-                {node: join_address(*each) for node, each in settings.initial.items()}
-            )
+            self._peer_addresses.announce({node: join_address(*each) for node, each in settings.initial.items()})
         if (
             settings.initial is not None
             and not identity.founders

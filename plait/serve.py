@@ -316,7 +316,9 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from gateways.native import metrics as native_metrics
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
+    from gateways.native.waiting import explain_wait
     from node.broker.backlog_metrics import put_backlogs
+    from node.monitoring.catch_up import CatchUp
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import STOPPING, Health
     from node.monitoring.metrics import put_login_failures
@@ -339,10 +341,12 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             routes = http_routes(environment, settings, http_host, has_tls, metrics)
             http = await _open_http(tls.for_clients("http"), settings, plan, routes)
             peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
-            node = await _open_node(peer_environment, node_settings(settings, plan), health, signals)
+            waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
+            node = await _open_node(peer_environment, node_settings(settings, plan), health, signals, waiting)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
+            nursery.start_soon(CatchUp(environment.clock, health, node.peers, node.groups).run)
             logging.set_node(node.node_id)
             limits = GatewayLimits(
                 connections_max=_connection_limit(settings, plan.descriptors),
@@ -449,7 +453,11 @@ async def _open_http(environment: Environment, settings: Settings, plan: Startup
 
 
 async def _open_node(
-    environment: Environment, settings: NodeSettings, health: Health, signals: AsyncIterator[int]
+    environment: Environment,
+    settings: NodeSettings,
+    health: Health,
+    signals: AsyncIterator[int],
+    while_waiting: Callable[[], Awaitable[None]],
 ) -> Node | None:
     """Open the node, which may wait for its peers. Return None if a shutdown signal arrives first."""
     from node.node import Node
@@ -460,12 +468,14 @@ async def _open_node(
         nonlocal node
         node = await Node.open(environment, settings, health)
 
-    await _run_until_signal(signals, open_node)
+    await _run_until_signal(signals, open_node, while_waiting)
     return node
 
 
-async def _run_until_signal(signals: AsyncIterator[int], work: Callable[[], Awaitable[None]]) -> None:
-    """Run `work`, cancelling it if a shutdown signal arrives."""
+async def _run_until_signal(
+    signals: AsyncIterator[int], work: Callable[[], Awaitable[None]], *background: Callable[[], Awaitable[None]]
+) -> None:
+    """Run `work`, cancelling it if a shutdown signal arrives. The `background` tasks end with it."""
     import trio
 
     async def cancel_on_signal() -> None:
@@ -473,7 +483,8 @@ async def _run_until_signal(signals: AsyncIterator[int], work: Callable[[], Awai
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(cancel_on_signal)
+        for task in (cancel_on_signal, *background):
+            nursery.start_soon(task)
         await work()
         nursery.cancel_scope.cancel()
 

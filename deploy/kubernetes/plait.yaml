@@ -1,6 +1,7 @@
 # A three-node cluster on Kubernetes:   kubectl apply -f deploy/kubernetes/
 #
-# First set the image name below and the cluster secret in secret.yaml.
+# First set the image name below, and create the cluster secret once. The pods wait for it.
+#   kubectl create secret generic plait-cluster --from-literal=secret="$(openssl rand -base64 32)"
 # Clients connect to plait:4150 and discover the nodes as plait-N.plait-nodes.NAMESPACE.svc:4150.
 # RabbitMQ clients connect to plait:5672, Kafka clients to plait:9092, SQS clients to http://plait:9324,
 # and Redis clients to plait:6379.
@@ -121,7 +122,7 @@ spec:
             - --sqs=0.0.0.0:9324
             - --redis=0.0.0.0:6379
             - --http=0.0.0.0:4152
-            # These three bootstrap the cluster; additional replicas join it
+            # These three bootstrap the cluster; additional replicas and replacements join it
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
             - --name=$(POD_NAME)
             - --data=/data
@@ -150,6 +151,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # Passes once the pod's replicas have caught up, so a rolling update or an eviction waits for that
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2

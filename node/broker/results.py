@@ -6,6 +6,7 @@ A field that does not apply is UNSET, which is falsy and is omitted from the map
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -132,6 +133,10 @@ class ClusterStatus:
     catalogue_leader: int
     asked_node: int
     nodes: list[NodeStatus]
+    has_majority: bool = True
+    """Whether `asked_node` can reach a majority of the catalogue's voters."""
+    missing_nodes: Sequence[int] = ()
+    """The nodes that `asked_node` cannot reach."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,15 +53,15 @@ async def join_cluster(
         await clock.sleep_until(now_ns + RETRY_MS * 1_000_000)
 
 
-async def check_cluster(
+async def ask_members(
     environment: Environment, addresses: Sequence[Address], join: Join, key: ClusterKey | None
-) -> None:
-    """Check that the join addresses belong to the cluster that this node is already a member of.
+) -> list[Joined]:
+    """Send `join` to each address once, and return the responses of the members that accept it.
 
-    Raises BadRequest if a node rejects the check. Unreachable addresses are ignored.
+    Raises BadRequest if a node rejects it permanently. Unreachable addresses are ignored.
     """
-    for address in addresses:
-        await _try_join(environment, address, join, key)
+    responses = [await _try_join(environment, address, join, key) for address in addresses]
+    return [each for each in responses if isinstance(each, Joined)]
 
 
 async def _try_join(
@@ -118,11 +118,27 @@ class JoinHandler:
             return self._joined(join.node)
         if not join.peer:
             raise Refusal("malformed", "the join request has no peer address")
+        if join.node:
+            self._check_replaceable(join)
         try:
             node = await self._metadata.add_node(join)
         except PlaitError as error:
             raise Refusal("busy" if error.retriable else "refused", error.message) from None
         return self._joined(node.node_id)
+
+    def _check_replaceable(self, join: Join) -> None:
+        """Raise Refusal unless the operator has drained or removed the node whose place in --initial is claimed.
+
+        A misconfigured data directory would otherwise add a node at every start.
+        """
+        for node in self._metadata.catalogue.nodes():
+            in_place = node.node_id == join.node or node.peer == join.peer
+            if in_place and node.state == "active" and node.disk != join.disk:
+                raise Refusal(
+                    "refused",
+                    f"node {node.node_id} is a member with another data directory; restore that directory or, "
+                    f"if it is lost, run `plait node drain {node.node_id}` and start this node again",
+                )
 
     def _joined(self, node: int) -> Joined:
         addresses = {each.node_id: each.peer for each in self._metadata.catalogue.nodes()}

@@ -27,20 +27,33 @@ class PeerAddresses:
         self._identity = identity
         self._tasks = tasks
         self._known: dict[int, str] = {}
+        self.announced: dict[int, str] = {}
+        """Addresses learned since startup. They override the catalogue, which is stale until registration."""
 
     def connect_all(self, addresses: Mapping[int, str]) -> None:
         """Connect to peers that are known before the catalogue is available."""
         for node, address in addresses.items():
             self._connect(node, address)
 
+    def announce(self, addresses: Mapping[int, str]) -> None:
+        """Connect to peers at addresses from the settings or from another node."""
+        self.announced |= addresses
+        self.connect_all(addresses)
+
+    def on_registered(self, catalogue: Catalogue) -> None:
+        """Follow only the catalogue from now on."""
+        self.announced.clear()
+        self.reconcile(catalogue)
+
     def reconcile(self, catalogue: Catalogue) -> None:
         """Connect to new or moved nodes, disconnect from removed ones, and save the addresses."""
         own = self._identity.identity.node_id
         for node in catalogue.nodes():
             if node.node_id != own and node.peer:
-                self._connect(node.node_id, node.peer)
+                self._connect(node.node_id, self.announced.get(node.node_id, node.peer))
         for node_id in [node_id for node_id in self._known if catalogue.node_was_removed(node_id)]:
             del self._known[node_id]
+            self.announced.pop(node_id, None)
             self._peers.remove_node(node_id)
         if self._known != dict(self._identity.identity.addresses):
             self._tasks.spawn("addresses", self._persist)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from plait.wire.addresses import join_address
+
 if TYPE_CHECKING:
     from node.metadata.service import Metadata
     from replication.peers.peers import Peers
@@ -28,6 +30,8 @@ class Health:
         self.store: Store | None = None
         self.peers: Peers | None = None
         self.metadata: Metadata | None = None
+        self.catching_up = ""
+        """Why the replicas have not caught up since startup. Empty once they have."""
 
     def liveness_failures(self) -> list[str]:
         """Return the reasons why the process cannot continue. The list is empty if it is healthy."""
@@ -41,10 +45,23 @@ class Health:
             found.append(f"this node is {self.stage}")
         if self.stage in (SERVING, REGISTERING, OPENING):
             found += self._catalogue_failures()
+        if self.stage == SERVING and self.catching_up:
+            found.append(self.catching_up)
         return found
 
+    def missing_nodes(self) -> dict[int, str]:
+        """Return the peer address, or "" if it is unknown, of each node that this one cannot reach."""
+        peers = self.peers
+        links = [peers.link(node) for node in peers.nodes_known()] if peers is not None else []
+        return {link.node: join_address(*link.address) if link.address else "" for link in links if not link.up}
+
+    def has_majority(self) -> bool:
+        """Return whether this node can reach a majority of the catalogue's voters."""
+        group = self.metadata.replica.group if self.metadata is not None else None
+        return group is not None and self.peers is not None and group.has_quorum(self.peers.is_up)
+
     def details(self) -> dict[str, Any]:
-        """Return the startup stage and, once known, the node's identity and the catalogue leader."""
+        """Return the startup stage and, once known, the node's identity, catalogue leader and missing nodes."""
         metadata = self.metadata
         if metadata is None:
             return {"stage": self.stage}
@@ -54,6 +71,7 @@ class Health:
             "node_id": metadata.node_id,
             "incarnation": metadata.incarnation,
             "catalogue_leader": self._leader(metadata),
+            "missing_nodes": list(self.missing_nodes()),
         }
 
     def _catalogue_failures(self) -> list[str]:
@@ -68,8 +86,7 @@ class Health:
             return ["no leader of the catalogue is known here: a majority of the nodes may be missing"]
         if leader != metadata.node_id and self.peers is not None and not self.peers.is_up(leader):
             return [f"node {leader}, which leads the catalogue, is unreachable"]
-        group = metadata.replica.group
-        if group is not None and self.peers is not None and not group.has_quorum(self.peers.is_up):
+        if not self.has_majority():
             return ["a majority of the nodes that replicate the catalogue is unreachable"]
         if leader == metadata.node_id and not metadata.replica.ready:
             return ["this node leads the catalogue and is still replaying its log"]

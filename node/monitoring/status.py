@@ -83,6 +83,8 @@ class StatusService:
         return {
             **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
             "asked_node": own,
+            "has_majority": self._health.has_majority(),
+            "missing_nodes": [node.node_id for node in nodes if not self._peers.is_up(node.node_id)],
             "nodes": [
                 {
                     "node": node.node_id,

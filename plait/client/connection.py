@@ -144,6 +144,7 @@ class Connection:
         self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
         self._last_error: Exception | None = None
+        self._no_majority: Unavailable | None = None  # says more than the errors of the missing nodes
         self._tags = 0
         self._collectors: dict[Callable[[], None], None] = {}
         self._transport: Transport | None = None
@@ -306,6 +307,9 @@ class Connection:
     def unavailable(self, waited_s: float) -> Unavailable:
         """Build the error for when no broker is reachable."""
         where = ", ".join(f"{host}:{port}" for host, port in self._failover.addresses)
+        if (refusal := self._no_majority) is not None:
+            message = f"No broker at {where} accepted the connection within {waited_s:.3g} s: {refusal.message}"
+            return Unavailable(message, **refusal.details)
         cause = f" ({self._last_error})" if self._last_error is not None else ""
         return Unavailable(
             f"No broker answered at {where} within {waited_s:.3g} s{cause}; nothing was done. "
@@ -353,7 +357,10 @@ class Connection:
                 self.fatal = self._failover.on_failed_attempt(error)
                 if isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
                     self.fatal = error  # a retry would get the same response
+                if isinstance(error, Unavailable) and "missing_nodes" in error.details:
+                    self._no_majority = error
             else:
+                self._no_majority = None
                 await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting

@@ -11,6 +11,7 @@ import pytest
 from tests.compat.processes import CURRENT, TIMEOUT_S, Broker, Version, extract_release, wait_until
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
+from tests.integration.brokers import page
 
 pytestmark = pytest.mark.verify
 SCENARIO = "tests.compat.scenario"
@@ -70,12 +71,20 @@ def test_rolling_upgrade_under_load(release, tmp_path):
             loads.append(stack.enter_context(load))
             stack.callback(load.kill)
 
-        for broker in brokers:
+        first, second, third = brokers
+        rollback = [(first, CURRENT), (first, release)]
+        for broker, version in [*rollback, (first, CURRENT), (second, CURRENT), (third, CURRENT)]:
             wait_for_progress(loads)
             broker.stop()
             wait_for_progress(loads)
-            broker.start(CURRENT)
-            wait_until_replicated(broker)
+            broker.start(version)
+            wait_until(partial(is_ready, broker), "/readyz")
+            wait_until(
+                lambda: all(
+                    "\nplait_raft_under_replicated_groups 0\n" in each.get("/metrics") for each in brokers
+                ),
+                "all replicas to catch up",
+            )
 
         wait_for_progress(loads)
         for load in loads:
@@ -83,6 +92,17 @@ def test_rolling_upgrade_under_load(release, tmp_path):
         assert [load.wait(TIMEOUT_S) for load in loads] == [0, 0]
         CURRENT.run(SCENARIO, addresses, "before", "check")
         assert [line for broker in brokers for line in broker.logged_errors()] == []
+
+        third.stop()
+        third.start(release)
+        with pytest.raises(AssertionError, match="(?i)upgrade|newer"):  # too late for a rollback
+            third.ready()
+        third.start(CURRENT)
+        wait_until(partial(is_ready, third), "/readyz")
+
+
+def is_ready(broker: Broker) -> bool:
+    return page(f"http://{broker.ready()['http']}/readyz")[0] == 200
 
 
 def wait_for_progress(loads: list[Popen[str]]) -> None:

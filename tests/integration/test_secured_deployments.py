@@ -16,6 +16,7 @@ import plait
 import plait.blocking
 from plait.config.settings import fields, load
 from plait.serve import plan_startup
+from tests.compat.processes import wait_until
 from tests.integration.brokers import ROOT, page
 from tests.integration.clusters import free_port
 from tests.integration.secured import running
@@ -120,4 +121,4 @@ def test_cluster_runs_on_loopback_with_the_setups_security_settings(setup, secre
             assert [each.name for each in client.list()] == ["jobs"]
         with pytest.raises(plait.AuthenticationFailed):
             plait.blocking.connect(first, tls_ca=secrets / "ca.pem").list()
-        assert page(f"http://{brokers[0].address('http')}/readyz")[0] == 200
+        wait_until(lambda: page(f"http://{brokers[0].address('http')}/readyz")[0] == 200, "readiness")

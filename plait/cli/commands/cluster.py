@@ -40,6 +40,7 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
         if lagging:
             print()
             print_table(lagging, LAGGING_COLUMNS)
+        _print_missing(found)
         for node in nodes:
             for reason in node.get("not_ready", ()):
                 print_line(f"node {node['node']} is not ready: {reason}")
@@ -92,6 +93,18 @@ def _show_settings(found: Sequence[Mapping[str, Any]], options: Options, only: C
         print_json(chosen)
     else:
         print_table([setting_row(each) for each in chosen], SETTING_COLUMNS)
+
+
+def _print_missing(status: Mapping[str, Any]) -> None:
+    missing = [node for node in status["nodes"] if node["node"] in status.get("missing_nodes", ())]
+    if missing:
+        names = ", ".join(f"{node['node']} ({node['name']}) at {node['peer'] or '-'}" for node in missing)
+        print_line(f"missing nodes: {names}")
+    if not status.get("has_majority", True):
+        print(
+            f"node {status['asked_node']} cannot reach a majority; start the missing nodes or, if they are lost "
+            "for good, see `plait recover --help`"
+        )
 
 
 def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:

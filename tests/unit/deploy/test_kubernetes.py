@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
@@ -132,10 +134,18 @@ def test_pod_is_unprivileged_and_runs_as_the_image_user() -> None:
     }
     mounts = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}
     (volume,) = POD["volumes"]
-    assert volume["secret"]["secretName"] == named("Secret", "plait-cluster")["metadata"]["name"]
+    assert volume["secret"]["secretName"] == "plait-cluster"
     (claim,) = named("StatefulSet")["spec"]["volumeClaimTemplates"]
     assert mounts == {claim["metadata"]["name"]: "/data", volume["name"]: "/etc/plait"}
 
 
-def test_the_secret_has_to_be_filled_in() -> None:
-    assert named("Secret", "plait-cluster")["stringData"] == {"secret": ""}
+def test_applying_the_directory_changes_no_secret() -> None:
+    assert "Secret" not in {each["kind"] for each in MANIFESTS}
+
+
+@pytest.mark.skipif(shutil.which("kubectl") is None, reason="needs kubectl")
+def test_kustomization_renders_the_same_objects() -> None:
+    rendered = subprocess.run(["kubectl", "kustomize", ROOT / "deploy"], capture_output=True, check=True).stdout
+    kinds = [each["kind"] for each in yaml.safe_load_all(rendered)]
+    assert sorted(kinds) == sorted(each["kind"] for each in MANIFESTS)
+    assert b"--insecure" not in rendered

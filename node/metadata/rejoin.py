@@ -1,0 +1,93 @@
+"""Startup of a node whose cluster already exists, after its addresses changed or its data directory was lost.
+
+Both cases use the join handshake. A JOIN with the cluster name and a node id announces a member's address. A JOIN
+with only a node id asks to replace that member of --initial.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import structlog
+import trio
+
+from node.metadata.identity import NodeIdentity
+from node.metadata.join import Address, ask_members
+from node.metadata.peer_addresses import PeerAddresses
+from plait.wire.addresses import join_address, split_address
+from plait.wire.errors import BadRequest
+from replication.peers.auth import ClusterKey
+from replication.peers.join import Join, Joined
+from replication.peers.peers import Peers
+from replication.peers.protocol import VERSION_MAX, Refusal
+from replication.runtime.environment import Environment
+
+_logger = structlog.get_logger("plait.node")
+
+EXCHANGE_INTERVAL_MS = 500
+
+
+class AddressExchange:
+    """Finds the other members until this node has registered. The catalogue needs a majority to supply them."""
+
+    def __init__(
+        self, environment: Environment, peers: Peers, addresses: PeerAddresses, own: Address | None
+    ) -> None:
+        self._environment = environment
+        self._peers = peers
+        self._addresses = addresses
+        self._own = {peers.identity.node_id: join_address(*own)} if own is not None else {}
+        self._scope = trio.CancelScope()
+        peers.on_join = self._answer
+
+    async def run(self, members: Sequence[Address], join: Join, key: ClusterKey | None) -> None:
+        """Send this node's address to `members` and connect to the nodes that they name, until `stop`."""
+        clock = self._environment.clock
+        with self._scope:
+            while True:
+                await clock.sleep_until(clock.monotonic_ns() + EXCHANGE_INTERVAL_MS * 1_000_000)
+                for member in members:
+                    try:
+                        for joined in await ask_members(self._environment, [member], join, key):
+                            self._learn(joined.addresses)
+                    except BadRequest as error:
+                        _logger.warning("join address ignored", why=error.message)
+                        members = [each for each in members if each != member]
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def _answer(self, join: Join) -> Joined:
+        if join.cluster != self._peers.identity.cluster_id:
+            raise Refusal("busy", "this node is not a member of its cluster yet: retry, or try another node")
+        if join.node in self._peers.nodes_known():  # any other node may have been removed
+            try:
+                split_address(join.peer)
+            except ValueError:
+                raise Refusal("malformed", f"peer address {join.peer!r} is not HOST:PORT") from None
+            self._learn({join.node: join.peer})
+        current = {node: at for node, at in self._addresses.announced.items() if self._peers.is_up(node)}
+        return Joined(VERSION_MAX, join.cluster, join.node, current | self._own)
+
+    def _learn(self, addresses: Mapping[int, str]) -> None:
+        self._addresses.announce({node: at for node, at in addresses.items() if not self._peers.is_up(node)})
+
+
+async def replace_initial_node(
+    environment: Environment, identity: NodeIdentity, others: Sequence[Address], join: Join, key: ClusterKey | None
+) -> NodeIdentity:
+    """Return a new node's identity if the cluster has drained or removed this node's id, and otherwise `identity`.
+
+    The node must have no data.
+    """
+    try:
+        responses = await ask_members(environment, others, replace(join, cluster=""), key)
+    except BadRequest as error:  # the members will also refuse the old id, which ends the startup
+        _logger.error("cannot join as a replacement", why=error.message)
+        return identity
+    for joined in responses:
+        if joined.node != identity.node_id:
+            _logger.info("joined as a replacement", node=joined.node, replaces=identity.node_id)
+            return NodeIdentity(joined.node, identity.disk, 0, cluster=joined.cluster, addresses=joined.addresses)
+    return identity

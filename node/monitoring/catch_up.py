@@ -1,0 +1,120 @@
+"""Keeps a starting node unready until its replicas have caught up, so that a rolling update waits for them.
+
+The node asks the leaders for the commit index of each group in which it lags. It has caught up once it reaches all
+of them within CAUGHT_UP_MS of asking. The check then ends, so later lag takes no node out of service.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.groups.registry import GroupRegistry
+from node.monitoring.health import Health
+from node.monitoring.status import CHANNEL as STATUS_CHANNEL
+from node.monitoring.status import STATUS_MS
+from node.monitoring.totals import in_slices
+from plait.wire.errors import PlaitError
+from replication.group.driver import Group
+from replication.machine.interface import Role
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.raft.follower_lag import CAUGHT_UP_MS
+from replication.runtime.actor import Promise, resolved
+from replication.runtime.environment import Clock
+
+CHANNEL = "catch-up"
+"""Peer channel on which a node asks for the commit indexes that it has yet to reach."""
+POLL_MS = 100
+ELECTION_WAIT_MS = 30_000
+"""How long after startup a group without a leader keeps the node unready."""
+TARGETS_MAX = 1_000
+"""Maximum groups in one response. A node that lags in more of them asks again."""
+NS_PER_MS = 1_000_000
+
+
+class CatchUp:
+    def __init__(self, clock: Clock, health: Health, peers: Peers, groups: GroupRegistry) -> None:
+        self._clock = clock
+        self._health = health
+        self._peers = peers
+        self._groups = groups
+        if peers.nodes_known():
+            health.catching_up = "this node is checking whether its replicas have caught up"
+        peers.serve(CHANNEL, self._serve)
+
+    async def run(self) -> None:
+        """Keep `Health.catching_up` current until the replicas have caught up."""
+        elections_end_ns = self._clock.monotonic_ns() + ELECTION_WAIT_MS * NS_PER_MS
+        while self._health.catching_up:
+            self._health.catching_up = await self._check(self._clock.monotonic_ns() < elections_end_ns)
+            await self._pause()
+
+    async def _check(self, await_elections: bool) -> str:
+        """Return why the node has not caught up, or "" if it has."""
+        leaders = await self._leaders()
+        if await_elections and 0 in leaders:
+            return "some replicas on this node have no leader yet"
+        targets: dict[int, int] = {}
+        complete = True
+        for node in sorted(leaders - {0, self._groups.node_id}):
+            try:
+                found = await self._ask(node)
+            except PlaitError:
+                return f"node {node}, which leads replicas on this node, has not reported their lag yet"
+            if found is None:
+                return f"replicas on this node are catching up with node {node}"
+            targets |= found
+            complete &= len(found) < TARGETS_MAX
+        deadline_ns = self._clock.monotonic_ns() + CAUGHT_UP_MS * NS_PER_MS
+        while behind := sum(self._is_behind(group, index) for group, index in targets.items()):
+            self._health.catching_up = f"replicas on this node are catching up: {behind} left"
+            if self._clock.monotonic_ns() >= deadline_ns:
+                return self._health.catching_up
+            await self._pause()
+        return "" if complete else self._health.catching_up
+
+    async def _leaders(self) -> set[int]:
+        """Return the nodes that lead the groups in which this node votes, with 0 for a pending election."""
+        leaders = set()
+        async for group in in_slices(self._clock, list(self._groups.opened.values())):
+            if self._is_awaited(group):
+                leader = group.leader_node
+                leaders.add(leader if self._peers.is_up(leader) else 0)
+        return leaders
+
+    def _is_awaited(self, group: Group) -> bool:
+        """Return false for a learner, which no majority needs, and for a replica that cannot catch up."""
+        return (
+            group.core is not None
+            and group.role is not Role.FENCED
+            and self._groups.node_id in group.membership.voters.values()
+            and group.has_quorum(self._peers.is_up)
+        )
+
+    def _is_behind(self, group_id: int, index: int) -> bool:
+        group = self._groups.opened.get(group_id)
+        return group is not None and group.applied_index < index and self._is_awaited(group)
+
+    async def _ask(self, node: int) -> dict[int, int] | None:
+        """Return the index to reach in each group that `node` leads, or None if it only reports that there is lag.
+
+        Raises PlaitError.
+        """
+        try:
+            return dict((await self._peers.call(node, CHANNEL, [], timeout_ms=STATUS_MS).wait())[0])
+        except PlaitError:  # an older version has only its status
+            (status,), _ = await self._peers.call(node, STATUS_CHANNEL, ["facts"], timeout_ms=STATUS_MS).wait()
+            return None if any(each["node"] == self._groups.node_id for each in status["lagging"]) else {}
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        targets = [
+            [group.group, core.commit]
+            for group in self._groups.opened.values()
+            if (core := group.core) is not None and core.role is Role.LEADER
+            for each in core.progress.values()
+            if each.node == node and each.match < core.commit and core.membership.is_voter(each.replica)
+        ]
+        return resolved((targets[:TARGETS_MAX], []))
+
+    async def _pause(self) -> None:
+        await self._clock.sleep_until(self._clock.monotonic_ns() + POLL_MS * NS_PER_MS)
