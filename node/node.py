@@ -208,7 +208,7 @@ class Node:
         await self._connect_peers()
         health.peers, health.stage = self.peers, REGISTERING
         exchange = AddressExchange(environment, self.peers, self._peer_addresses, self._peer)
-        if settings.join:
+        if self.peers.nodes_known() and self._peer is not None and self._peer[1]:
             environment.tasks.spawn("rejoin", exchange.run, settings.join, self._join_request(identity), self._key)
         await self._open_catalogue()
         exchange.stop()

@@ -6,7 +6,8 @@ with only a node id asks to replace that member of --initial.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import structlog
@@ -41,19 +42,20 @@ class AddressExchange:
         self._scope = trio.CancelScope()
         peers.on_join = self._answer
 
-    async def run(self, members: Sequence[Address], join: Join, key: ClusterKey | None) -> None:
-        """Send this node's address to `members` and connect to the nodes that they name, until `stop`."""
-        clock = self._environment.clock
+    async def run(self, seeds: Sequence[Address], join: Join, key: ClusterKey | None) -> None:
+        """While a node is missing, send this node's address to `seeds` and the connected nodes, and use theirs."""
+        clock, peers = self._environment.clock, self._peers
         with self._scope:
             while True:
                 await clock.sleep_until(clock.monotonic_ns() + EXCHANGE_INTERVAL_MS * 1_000_000)
-                for member in members:
-                    try:
+                if peers.nodes_up() == peers.nodes_known():
+                    continue
+                connected = [address for node in peers.nodes_up() if (address := peers.link(node).address)]
+                for member in dict.fromkeys([*seeds, *connected]):
+                    with suppress(BadRequest):  # the peer links report another cluster or a removal
                         for joined in await ask_members(self._environment, [member], join, key):
-                            self._learn(joined.addresses)
-                    except BadRequest as error:
-                        _logger.warning("join address ignored", why=error.message)
-                        members = [each for each in members if each != member]
+                            missing = {node: at for node, at in joined.addresses.items() if not peers.is_up(node)}
+                            self._addresses.announce(missing)
 
     def stop(self) -> None:
         self._scope.cancel()
@@ -66,12 +68,9 @@ class AddressExchange:
                 split_address(join.peer)
             except ValueError:
                 raise Refusal("malformed", f"peer address {join.peer!r} is not HOST:PORT") from None
-            self._learn({join.node: join.peer})
+            self._addresses.announce({join.node: join.peer})
         current = {node: at for node, at in self._addresses.announced.items() if self._peers.is_up(node)}
         return Joined(VERSION_MAX, join.cluster, join.node, current | self._own)
-
-    def _learn(self, addresses: Mapping[int, str]) -> None:
-        self._addresses.announce({node: at for node, at in addresses.items() if not self._peers.is_up(node)})
 
 
 async def replace_initial_node(

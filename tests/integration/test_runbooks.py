@@ -144,8 +144,8 @@ def test_grown_cluster_restarts_on_new_addresses(machines):
         machine.kill()
         machine.move()
 
-    for machine in others:
-        machine.start(f"--join={first.peer}")
+    others[1].start(f"--join={others[0].peer}")
+    others[0].start(f"--join={first.peer}")
     first.start()
     assert [machine.wait_ready() for machine in machines] == [1, 2, 3]
     with plait.blocking.connect(first.native) as client:
