@@ -231,3 +231,21 @@ def test_restarted_node_is_not_ready_until_its_replicas_have_caught_up(machines)
     with plait.blocking.connect(first.native) as client:
         (partition,) = client.describe("events").details["partitions_detail"]
     assert sorted(partition["caught_up"]) == [1, 2, 3]
+
+
+@pytest.mark.verify
+def test_recovered_pod_and_empty_pods_can_share_one_join_list(machines):
+    (initial,) = bootstrap(machines)
+    first, survivor, third = machines
+    publish(survivor)
+    wait_until_replicated(survivor, [1, 2, 3])
+    for machine in machines:
+        machine.kill()
+    for machine in (first, third):
+        shutil.rmtree(machine.folder / "data")
+
+    CURRENT.run("plait", "recover", f"--data={survivor.folder}/data", "--yes")
+    for machine in machines:
+        machine.start(initial.replace("--initial", "--join"))
+    wait_until_replicated(survivor, sorted(machine.wait_ready() for machine in machines))
+    assert stored(first) == VALUES
