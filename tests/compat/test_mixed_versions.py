@@ -95,7 +95,7 @@ def test_rolling_upgrade_under_load(release, tmp_path):
 
         third.stop()
         third.start(release)
-        with pytest.raises(AssertionError, match="catalogue cannot be served"):  # too late for a rollback
+        with pytest.raises(AssertionError, match="but the cluster uses 6"):  # too late for a rollback
             third.ready()
         third.start(CURRENT)
         wait_until(partial(is_ready, third), "/readyz")
