@@ -63,6 +63,7 @@ def test_lost_quorum_and_broker_down(page, tmp_path):
         expect(notice(page, "Cluster degraded")).to_contain_text("No response from nodes 2, 3.")
         link(page, "orders").click()
         expect(notice(page, "No quorum").first).to_be_visible()
+        expect(stat(page, "Backlog")).to_have_text("\N{EN DASH}")
 
         brokers.kill(1)
         expect(notice(page, "Cannot reach the broker").first).to_contain_text("out of date")

@@ -3,6 +3,7 @@ import { DATA_CHANGED, request } from "./api.js";
 import { useEffect, useState } from "./preact.js";
 
 const REFRESH_MS = 2000;
+const RETRIED_CODES = ["unreachable", "unavailable", "timed_out"];
 
 /**
  * GET a URL, again `everyMs` after each response (never if 0), and after the event `refreshOn`.
@@ -23,7 +24,7 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
       );
       if (number !== latest) return;
       setState((old) => ({ url, path, data: old.url === url ? old.data : undefined, ...result }));
-      if (everyMs || result.error?.code === "unreachable")
+      if (everyMs || RETRIED_CODES.includes(result.error?.code))
         timer = setTimeout(loadIfVisible, everyMs || REFRESH_MS);
     }
     function loadIfVisible() {

@@ -7,6 +7,13 @@ const history = new Map();
 
 const isIncomplete = (sample) => sample.unavailable_partitions > 0 || sample.complete === false;
 
+const FIGURES = ["backlog", "lag", "leased", "consumers", "records", "size_bytes", "oldest_age_ms"];
+const UNKNOWN_FIGURES = Object.fromEntries(FIGURES.map((field) => [field, null]));
+
+/** Blank the figures if a partition has no leader, so that an unreachable queue does not look empty. */
+export const withoutPartialFigures = (sample) =>
+  isIncomplete(sample) ? { ...sample, ...UNKNOWN_FIGURES } : sample;
+
 /** Messages per second between two samples. Unknown if either lacks a partition's counts. */
 function rates(before, after) {
   if (!before || isIncomplete(before) || isIncomplete(after)) return {};
@@ -21,9 +28,8 @@ export function record(key, sample) {
   const last = points.at(-1);
   if (!last || sample.time_ms > last.time_ms) {
     const figures = Object.fromEntries(Object.entries(sample).filter(([, value]) => typeof value !== "object"));
-    const unknown = isIncomplete(sample) && { backlog: null, lag: null, leased: null };
     points = points.filter((point) => point.time_ms > sample.time_ms - HISTORY_MS);
-    points.push({ ...figures, ...rates(last, sample), ...unknown });
+    points.push({ ...withoutPartialFigures(figures), ...rates(last, sample) });
   }
   history.delete(key); // A Map keeps insertion order, so the least recently used series comes first.
   history.set(key, points);
@@ -36,7 +42,7 @@ export function useRowRates(page) {
   const seen = useRef(new Map());
   const identity = (row) => JSON.stringify([row.topic, row.kind, row.name]);
   const rows = (page?.items ?? []).map((item) => {
-    const row = { ...item, time_ms: page.time_ms };
+    const row = { ...withoutPartialFigures(item), time_ms: page.time_ms };
     const before = seen.current.get(identity(row));
     if (before?.time_ms !== row.time_ms) return { ...row, ...rates(before, row) };
     return { ...before, ...row };

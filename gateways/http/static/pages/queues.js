@@ -17,7 +17,7 @@ import { count, duration, size } from "../lib/format.js";
 import { html, useEffect } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { href } from "../lib/router.js";
-import { record } from "../lib/series.js";
+import { record, withoutPartialFigures } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 import { Leases } from "../messages/leases.js";
 
@@ -34,12 +34,13 @@ export const Queues = () => html`
 `;
 
 function Details({ path, queue, points, tab }) {
+  const figures = withoutPartialFigures(queue);
   const stats = [
-    ["Backlog", count(queue.backlog)],
-    ["In flight", count(queue.leased)],
-    ["Consumers", count(queue.consumers)],
-    ["Oldest message", duration(queue.oldest_age_ms || null)],
-    ["Size", size(queue.size_bytes)],
+    ["Backlog", count(figures.backlog)],
+    ["In flight", count(figures.leased)],
+    ["Consumers", count(figures.consumers)],
+    ["Oldest message", duration(figures.oldest_age_ms || null)],
+    ["Size", size(figures.size_bytes)],
   ];
   return html`
     <${StuckReasons} reasons=${queue.stuck} />

@@ -10,7 +10,7 @@ import { apiUrl } from "../lib/api.js";
 import { count, duration, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record } from "../lib/series.js";
+import { record, withoutPartialFigures } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 import { Leases } from "../messages/leases.js";
 
@@ -28,11 +28,12 @@ export const Subscriptions = () => html`
 
 function Details({ path, subscription, points, tab }) {
   const { kind, detail } = subscription;
+  const figures = withoutPartialFigures(subscription);
   const stats = [
-    ["Lag", count(subscription.backlog)],
-    ["In flight", count(subscription.leased)],
-    ["Consumers", count(subscription.consumers)],
-    ["Oldest message", duration(subscription.oldest_age_ms || null)],
+    ["Lag", count(figures.backlog)],
+    ["In flight", count(figures.leased)],
+    ["Consumers", count(figures.consumers)],
+    ["Oldest message", duration(figures.oldest_age_ms || null)],
     ["Kind", SUBSCRIPTION_KINDS[kind]],
   ];
   return html`

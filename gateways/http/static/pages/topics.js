@@ -21,7 +21,7 @@ import { apiUrl } from "../lib/api.js";
 import { count, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record, useRowRates } from "../lib/series.js";
+import { record, useRowRates, withoutPartialFigures } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 
 const TABS = { activity: "Activity", messages: "Messages", settings: "Settings" };
@@ -61,12 +61,13 @@ function Subscriptions({ topic }) {
 }
 
 function Details({ path, topic, points, tab }) {
+  const figures = withoutPartialFigures(topic);
   const stats = [
-    ["Messages", count(topic.records)],
-    ["Largest lag", count(topic.backlog)],
-    ["Consumers", count(topic.consumers)],
+    ["Messages", count(figures.records)],
+    ["Largest lag", count(figures.backlog)],
+    ["Consumers", count(figures.consumers)],
     ["Partitions", count(topic.partitions)],
-    ["Size", size(topic.size_bytes)],
+    ["Size", size(figures.size_bytes)],
   ];
   return html`
     <${StuckReasons} reasons=${topic.stuck} />
