@@ -312,10 +312,10 @@ class Replicas:
 
     def on_target_changed(self, name: str | None) -> None:
         """Reconfigure the queues whose rules depend on whether dead-letter queue `name` exists. None means any."""
-        for local in self._topics.values():
-            for partition in local.partitions.values():
-                settings = partition.topic.settings
-                if settings.dead_letter and name in (None, settings.dead_letter) and keeps_unmoved(settings):
+        for topic in self._catalogue.topics() if name is None else self._catalogue.dead_letter_sources(name):
+            local = self._topics.get(topic.topic_id)
+            if local is not None and topic.settings.dead_letter and keeps_unmoved(topic.settings):
+                for partition in local.partitions.values():
                     partition.apply_settings(partition.topic)
 
     async def _reconcile_partition(self, local: _LocalTopic, number: int, group_id: int) -> None:

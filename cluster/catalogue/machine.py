@@ -143,6 +143,10 @@ class Catalogue:
         """Iterate over topics and queues in creation order, including internal topics."""
         return self._topics.all(kind)
 
+    def dead_letter_sources(self, name: str) -> list[Topic]:
+        """Return the queues whose dead-letter queue is `name`, in creation order."""
+        return self._topics.dead_letter_sources(name)
+
     @property
     def exclusive_queues(self) -> Mapping[str, Mapping[int, Topic]]:
         """Exclusive queues, keyed by owning connection and then by id."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.names import check_subscription_name
 from cluster.model.subscription_commands import (
@@ -87,6 +88,7 @@ class Subscriptions:
         self._by_id: dict[int, Subscription] = {}  # in id order
         self._by_topic: dict[int, dict[str, Subscription]] = {}  # inner dicts are never empty
         self._ephemeral: dict[int, Subscription] = {}
+        self._dead_letters = DeadLetterIndex()
 
     def __bool__(self) -> bool:
         return bool(self._by_id)
@@ -99,6 +101,10 @@ class Subscriptions:
 
     def by_id(self, subscription_id: int) -> Subscription | None:
         return self._by_id.get(subscription_id)
+
+    def dead_letter_sources(self, name: str) -> list[Subscription]:
+        """Return the subscriptions whose dead-letter queue is `name`, in creation order."""
+        return [self._by_id[number] for number in self._dead_letters.sources(name)]
 
     def unused(self, is_live: IsLive) -> Iterator[Subscription]:
         """Yield the ephemeral subscriptions that have no live consumer."""
@@ -136,6 +142,7 @@ class Subscriptions:
         for each in self._by_topic.pop(topic_id, {}).values():
             del self._by_id[each.subscription_id]
             self._ephemeral.pop(each.subscription_id, None)
+            self._dead_letters.remove(each.subscription_id)
 
     def _subscribe(self, command: Subscribe, version: int) -> int:
         topic = self._topic(command.topic)
@@ -206,6 +213,7 @@ class Subscriptions:
     def _store(self, subscription: Subscription) -> int:
         self._by_id[subscription.subscription_id] = subscription
         self._by_topic.setdefault(subscription.topic_id, {})[subscription.name] = subscription
+        self._dead_letters.put(subscription.subscription_id, subscription.settings.dead_letter)
         if not subscription.settings.durable:
             self._ephemeral[subscription.subscription_id] = subscription
         return subscription.topic_id
@@ -213,6 +221,7 @@ class Subscriptions:
     def _remove(self, subscription: Subscription) -> int:
         del self._by_id[subscription.subscription_id]
         self._ephemeral.pop(subscription.subscription_id, None)
+        self._dead_letters.remove(subscription.subscription_id)
         of_topic = self._by_topic[subscription.topic_id]
         del of_topic[subscription.name]
         if not of_topic:
@@ -226,6 +235,7 @@ class Subscriptions:
         self._by_id.clear()
         self._by_topic.clear()
         self._ephemeral.clear()
+        self._dead_letters.clear()
         for row in rows:
             self._store(subscription_from(row))
 

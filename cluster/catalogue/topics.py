@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 import cbor2
 
+from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic
 from cluster.model.names import check_queue_name, check_topic_name, is_internal
 from cluster.model.topic_settings import (
@@ -61,6 +62,7 @@ class Topics:
         self._topics: dict[int, Topic] = {}  # in id order
         self._by_name: dict[str, Topic] = {}
         self._by_group: dict[int, tuple[Topic, int]] = {}
+        self._dead_letters = DeadLetterIndex()
         self.exclusive: dict[str, dict[int, Topic]] = {}
         """Exclusive queues, keyed by owning connection and then by id."""
         # Topics rarely change, so their snapshot rows are cached.
@@ -79,6 +81,10 @@ class Topics:
     def all(self, kind: Kind | None = None) -> Iterator[Topic]:
         """Iterate over topics and queues in creation order, including internal topics."""
         return (topic for topic in self._topics.values() if kind is None or topic.kind == kind)
+
+    def dead_letter_sources(self, name: str) -> list[Topic]:
+        """Return the queues whose dead-letter queue is `name`, in creation order."""
+        return [self._topics[topic_id] for topic_id in self._dead_letters.sources(name)]
 
     def group_is_deleted(self, group: int) -> bool:
         """Return whether a Raft group belonged to a topic that was deleted."""
@@ -171,6 +177,7 @@ class Topics:
 
     def remove(self, topic: Topic) -> None:
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
+        self._dead_letters.remove(topic.topic_id)
         if name := _connection_of(topic):
             del self.exclusive[name][topic.topic_id]
             if not self.exclusive[name]:
@@ -181,6 +188,7 @@ class Topics:
     def _store(self, topic: Topic) -> Topic:
         self._topics[topic.topic_id] = topic
         self._by_name[topic.name] = topic
+        self._dead_letters.put(topic.topic_id, topic.settings.dead_letter)
         if name := _connection_of(topic):
             self.exclusive.setdefault(name, {})[topic.topic_id] = topic
         for partition, group in enumerate(topic.groups):
@@ -204,6 +212,7 @@ class Topics:
         self._next_topic_id, self._next_group = next_topic_id, next_group
         for index in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
             index.clear()
+        self._dead_letters.clear()
         for each in encoded:
             topic_id, kind, name, settings, groups, created_ms = cbor2.loads(each)
             self._store(Topic(topic_id, kind, name, settings_from(kind, settings), tuple(groups), created_ms))

@@ -73,12 +73,11 @@ def missing_dead_letter(catalogue: Catalogue, settings: object) -> dict[str, boo
 
 def warn_dead_letter_sources(catalogue: Catalogue, deleted: str) -> None:
     """Log a warning for each queue and subscription whose dead-letter queue was just deleted."""
-    for topic in catalogue.topics():
-        if getattr(topic.settings, "dead_letter", None) == deleted:
-            check_dead_letter(catalogue, deleted, topic.name)
-        for name, subscription in catalogue.subscriptions.of_topic(topic.topic_id).items():
-            if subscription.settings.dead_letter == deleted:
-                check_dead_letter(catalogue, deleted, topic.name, name)
+    for queue in catalogue.dead_letter_sources(deleted):
+        check_dead_letter(catalogue, deleted, queue.name)
+    for subscription in catalogue.subscriptions.dead_letter_sources(deleted):
+        if topic := catalogue.topic_by_id(subscription.topic_id):
+            check_dead_letter(catalogue, deleted, topic.name, subscription.name)
 
 
 def _source(topic: str, subscription: str) -> dict[str, str]:
