@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
@@ -22,6 +22,9 @@ from plait.wire.messages import Change, Delete, Described, Empty
 T = TypeVar("T")
 REQUESTS_IN_FLIGHT = 16
 PARTITIONS_IN_FLIGHT = 4
+SMALL_PARTITION_BYTES = 64 << 10
+"""Up to this size, an import mostly waits for disk syncs, which concurrent imports share."""
+SMALL_PARTITIONS_IN_FLIGHT = 32
 NAMES_SHOWN = 5
 
 
@@ -122,9 +125,9 @@ class Restore:
         sections = self._manifest.partitions
         # A loaded queue starts to move dead letters, and a partition that has received one refuses its import.
         with Progress("preparing", len(sections)) as progress:
-            await _for_each(sections, hold, PARTITIONS_IN_FLIGHT)
+            await _for_each_section(sections, hold)
         with Progress("messages", sum(each.size_bytes for each in sections), "bytes") as progress:
-            await _for_each(sections, load, PARTITIONS_IN_FLIGHT)
+            await _for_each_section(sections, load)
 
     def _pages(self, section: Section) -> Iterator[bytes]:
         with (self._directory / MESSAGES).open("rb") as file:
@@ -144,6 +147,13 @@ def _is_late(entry: Entry) -> bool:
     return bool(
         entry["type"] == "deadline" or (entry["type"] == "setting" and entry["name"] != "default_replicas")
     )
+
+
+async def _for_each_section(sections: Sequence[Section], work: Callable[[Section], Awaitable[None]]) -> None:
+    small = (each for each in sections if each.size_bytes <= SMALL_PARTITION_BYTES)
+    large = (each for each in sections if each.size_bytes > SMALL_PARTITION_BYTES)
+    await _for_each(small, work, SMALL_PARTITIONS_IN_FLIGHT)
+    await _for_each(large, work, PARTITIONS_IN_FLIGHT)
 
 
 async def _for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]], concurrency: int) -> None:

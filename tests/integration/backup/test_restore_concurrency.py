@@ -1,0 +1,24 @@
+"""A restore imports many small partitions at once, and few large ones, whose pages take memory."""
+
+from __future__ import annotations
+
+import trio
+
+from plait.cli.backup import restore
+from plait.cli.backup.directory import Section
+
+
+async def test_concurrency_depends_on_partition_size(autojump_clock):
+    small, large = restore.SMALL_PARTITION_BYTES, restore.SMALL_PARTITION_BYTES + 1
+    sections = [Section("jobs", number, 0, size, 0) for number, size in enumerate([small, large] * 50)]
+    started, finished, peak = [], [], {small: 0, large: 0}
+
+    async def work(section):
+        started.append(section.partition)
+        peak[section.size_bytes] = max(peak[section.size_bytes], len(started) - len(finished))
+        await trio.sleep(1)
+        finished.append(section.partition)
+
+    await restore._for_each_section(sections, work)
+    assert sorted(finished) == list(range(100))
+    assert peak == {small: restore.SMALL_PARTITIONS_IN_FLIGHT, large: restore.PARTITIONS_IN_FLIGHT}
