@@ -4,7 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import browse, errors, exchanges, messages, permissions, queue_admin, receive, subscribing, users
+from plait.wire import (
+    backup,
+    browse,
+    errors,
+    exchanges,
+    messages,
+    partition_transfer,
+    permissions,
+    queue_admin,
+    receive,
+    subscribing,
+    users,
+)
 from plait.wire.batch import RecordRun
 from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MAX, U32_MAX
 from plait.wire.frames import FrameReader, encode_frame
@@ -166,6 +178,12 @@ REQUESTS = [
     (queue_admin.Purge(24, "q", [(0, 5)], False), "85 1838 1818 6171 81 820005 f4"),
     (queue_admin.Redrive(25, "d", "t", "", "q", 0), "87 1839 1819 6164 6174 60 6171 00"),
     (queue_admin.Redrives(26, "d", True), "84 183a 181a 6164 f5"),
+    (queue_admin.Diagnose(1, "q"), "83 18b4 01 6171"),
+    (backup.BackupDefinitions(1), "82 18aa 01"),
+    (backup.BackupOffsets(1, 2, "g"), "84 18ab 01 02 6167"),
+    (backup.RestoreEntry(1), "82 18ac 01"),
+    (partition_transfer.ExportPage(1, "q", 2, "e", 3, 4), "87 18af 01 6171 02 6165 03 04"),
+    (partition_transfer.ImportPage(1, "q", 2, True), "85 18b0 01 6171 02 f5"),
     (receive.Receive(7, "q", "", "r", 0, 10, 0, 20), "89 1850 07 6171 60 6172 00 0a 00 14"),
     (receive.CancelReceive(7, "q", "r"), "84 1851 07 6171 6172"),
     (
