@@ -10,6 +10,7 @@ from msgspec import UNSET, convert
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from cluster.model.topic_settings import QueueSettings, settings_from
+from node.broker.overview import ClusterOverview
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import SubscriptionInfo, TopicInfo
@@ -60,7 +61,9 @@ class TopicAdmin:
         limits: BatchLimits,
         shared: TopicSubscriptions,
         visibility: CatalogueVisibility,
+        overview: ClusterOverview,
     ) -> None:
+        self._overview = overview
         self._metadata = metadata
         self._resolver = resolver
         self._rpc = rpc
@@ -118,6 +121,8 @@ class TopicAdmin:
         request = FetchOffsetsRpc("", topic.topic_id)
         for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._metadata.catalogue)]:
             stored |= await pending.wait()
+        if topic.kind == "topic":  # a group has lag before its first commit
+            stored = {name: {} for name in await self._overview.groups_reading(topic.topic_id)} | stored
         shared = self._metadata.catalogue.subscriptions.of_topic(topic.topic_id)
         found = describe_subscriptions(stats, stored, shared)
         for each in found:
@@ -127,9 +132,7 @@ class TopicAdmin:
         described = []
         for info in [*convert(found, list[SubscriptionInfo]), *groups]:
             stuck = explain_stats(topic, stats, info.subscription if info.kind == "shared" else None)
-            if info.kind == "redis" and info.lag_records and not info.consumers:
-                stuck += explain(["no_consumers"])
-            described.append(replace(info, stuck=stuck or UNSET))
+            described.append(replace(info, stuck=[*stuck, *(info.stuck or ())] or UNSET))
         return described
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
@@ -142,9 +145,14 @@ class TopicAdmin:
         rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
         return [
             SubscriptionInfo(
-                name.decode(errors="backslashreplace"), "redis", lag, leased=pending, consumers=consumers
+                name.decode(errors="backslashreplace"),
+                "redis",
+                unread + pending,
+                leased=pending,
+                consumers=consumers,
+                stuck=explain(codes),
             )
-            for name, lag, pending, consumers in rows
+            for name, unread, pending, consumers, codes in rows
         ]
 
     async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from heapq import nlargest
 
-from node.broker.overview_results import Destination, Overview, Subscription
+from node.broker.overview_results import Destination, Overview, Subscription, largest, total
 from node.monitoring import metrics
 from node.monitoring.collector import OTHER
-from node.monitoring.prometheus import Page
+from node.monitoring.prometheus import Metric, Page
 from replication.runtime.actor import Promise
 
 ROWS_MAX = 500
@@ -24,7 +24,6 @@ async def put_backlogs(page: Page, get_overview: Callable[[], Promise[Overview]]
     overview = await get_overview().wait()
     queues: list[Row] = []
     subscriptions: list[Row] = []
-    incomplete: set[str] = set()
     for each in overview.destinations:
         if each.kind == "queue" and not each.unavailable_partitions:
             queues.append(((each.name,), each))
@@ -33,29 +32,36 @@ async def put_backlogs(page: Page, get_overview: Callable[[], Promise[Overview]]
                 # A group counts as "stream" with or without members, so that its series outlives them.
                 kind = "stream" if found.kind == "group" else found.kind
                 subscriptions.append(((each.name, found.name, kind), found))
-            else:
-                incomplete.add(found.name)
     page.put(metrics.UNAVAILABLE, sum(each.unavailable_partitions for each in overview.destinations))
     _put_rows(page, metrics.QUEUE, queues)
     _put_rows(page, metrics.SUBSCRIPTION, subscriptions)
-    groups = [group for group in overview.groups if group.name not in incomplete]
-    for group in nlargest(ROWS_MAX, groups, key=lambda group: group.lag):
-        page.put(metrics.GROUP_LAG, group.lag, group.name)
+    for group in nlargest(ROWS_MAX, overview.groups, key=lambda group: group.lag or 0):
+        _put(page, metrics.GROUP_LAG, group.lag, group.name)
         page.put(metrics.GROUP_MEMBERS, group.members, group.name)
 
 
 def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> None:
     other = (OTHER,) * len(family.backlog.labels)
-    rows.sort(key=lambda row: (row[0] == other, -row[1].backlog))
+    rows.sort(key=lambda row: (row[0] == other, -(row[1].backlog or 0)))
     shown = min(ROWS_MAX, sum(labels != other for labels, _ in rows))  # a queue can be named like the sum
     for labels, found in rows[:shown]:
-        page.put(family.backlog, found.backlog, *labels)
-        page.put(family.age, found.oldest_age_ms / 1_000, *labels)
-        page.put(family.leased, found.leased, *labels)
-        page.put(family.consumers, found.consumers, *labels)
-        page.put(family.consumed, found.consumed, *labels)
+        _put(page, family.backlog, found.backlog, *labels)
+        _put(page, family.age, _seconds(found.oldest_age_ms), *labels)
+        _put(page, family.leased, found.leased, *labels)
+        _put(page, family.consumers, found.consumers, *labels)
+        _put(page, family.consumed, found.consumed, *labels)
+        _put(page, family.dead_letters, found.dead_letters, *labels)
         for reason in found.stuck:
             page.put(family.stuck, 1, *labels, reason.code)
     if rest := [found for _, found in rows[shown:]]:
-        page.put(family.backlog, sum(found.backlog for found in rest), *other)
-        page.put(family.age, max(found.oldest_age_ms for found in rest) / 1_000, *other)
+        _put(page, family.backlog, total(found.backlog for found in rest), *other)
+        _put(page, family.age, _seconds(largest(found.oldest_age_ms for found in rest)), *other)
+
+
+def _put(page: Page, metric: Metric, value: float | None, *labels: str) -> None:
+    if value is not None:
+        page.put(metric, value, *labels)
+
+
+def _seconds(time_ms: int | None) -> float | None:
+    return None if time_ms is None else time_ms / 1_000

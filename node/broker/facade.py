@@ -96,7 +96,17 @@ class Broker:
         self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
         self.overview = ClusterOverview(metadata, tasks, clock, forwarder.peers, replicas, rpc.leaders)
         self.admin = TopicAdmin(
-            metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions, visibility
+            metadata,
+            resolver,
+            rpc,
+            tasks,
+            clock,
+            replicas,
+            partitioner,
+            limits,
+            self.subscriptions,
+            visibility,
+            self.overview,
         )
         self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
         self.keys = KeyService(metadata, tasks, clock, self.admin, visibility)

@@ -11,8 +11,13 @@ from typing import NamedTuple
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from node.coordinator.group_coordinator import CoordinatorState
 from node.monitoring.totals import in_slices
-from node.partition.actor import Partition
-from node.partition.delivery_report import DeliveryReport, age_ms, is_disk_full, report_delivery
+from node.partition.delivery_report import (
+    DeliveryReport,
+    age_ms,
+    is_disk_full,
+    report_delivery,
+    report_redis_groups,
+)
 from node.replicas import Replicas
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
@@ -59,6 +64,11 @@ class LeaderReports:
                 reports[group] = [each async for each in self._report_groups(coordinator.state)]
         return reports
 
+    async def readers(self, topic_id: int) -> list[str]:
+        """Name the groups whose members subscribe to a topic."""
+        reports = (await self.groups()).values()
+        return [each.name for found in reports for each in found if each.members and topic_id in each.offsets]
+
     async def partitions(self, offsets: Mapping[int, Iterable[int]]) -> dict[int, PartitionReport]:
         """Report partitions by Raft group, with the ages of the records at `offsets`."""
         reports = {}
@@ -68,7 +78,7 @@ class LeaderReports:
             state, group, now_ns = partition.state, partition.group, self._clock.monotonic_ns()
             now_ms = partition.log_time_ms(now_ns)
             try:
-                redis = await _report_redis_groups(partition, now_ms) if state.stream_groups.groups else {}
+                redis = await report_redis_groups(partition, now_ms) if state.stream_groups.groups else {}
             except PlaitError:  # the log cannot be read, so the partition counts as unavailable
                 continue
             reports[group.group] = PartitionReport(
@@ -107,17 +117,3 @@ class LeaderReports:
                 yield GroupReport(name, "kafka", classic.state, len(classic.members), offsets)
             elif offsets:
                 yield GroupReport(name, "kafka" if stored.is_kafka_group(name) else "native", "Empty", 0, offsets)
-
-
-async def _report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, DeliveryReport]:
-    state, reports = partition.state, {}
-    for name, group in list(state.stream_groups.groups.items()):
-        is_current = group.last_id >= state.stream.last_id
-        oldest = cursor = state.next_offset if is_current else await partition.stream.seek(group.last_id + 1)
-        if group.pending:
-            oldest = await partition.stream.seek(next(group.pending.ids()))
-        unread, pending = state.stream.count(cursor, state.next_offset), len(group.pending)
-        stuck = ["no_consumers"] if unread and not group.consumers else []
-        age = age_ms(partition, min(oldest, cursor), now_ms) if unread or pending else 0
-        reports[name] = DeliveryReport(unread + pending, pending, 0, len(group.consumers), age, stuck)
-    return reports

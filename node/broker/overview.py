@@ -5,16 +5,17 @@ Names come from the local catalogue and figures from the leaders' memory, so no 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
 import trio
 from msgspec import msgpack
 
+from cluster.catalogue.machine import COORDINATOR_TOPIC
 from node.broker.leader_reports import GroupReport, LeaderReports, PartitionReport
-from node.broker.overview_results import ConnectionInfo, Group, Overview, Stuck
-from node.broker.overview_rows import build_destination
+from node.broker.overview_results import ConnectionInfo, Group, GroupOffset, Overview, Stuck, total
+from node.broker.overview_rows import build_destination, group_offsets
 from node.broker.requests import map_result, spawn_request
 from node.groups.leader_cache import LeaderCache
 from node.metadata.service import Metadata
@@ -80,6 +81,11 @@ class ClusterOverview:
 
         return map_result(self.get(), find)
 
+    async def groups_reading(self, topic_id: int) -> set[str]:
+        """Return the groups whose members subscribe to a topic, without the cache."""
+        found = await self._ask(self._peers.nodes_up(), "readers", topic_id, list[str])
+        return {name for names in found.values() for name in names}
+
     def _lacks_quorum(self, group: int) -> bool:
         """Return whether this node cannot reach a majority of a Raft group's replicas."""
         nodes = self._nodes(group)
@@ -103,6 +109,8 @@ class ClusterOverview:
         catalogue, up = self._catalogue, self._peers.nodes_up()
         coordinators = await self._ask(up, "groups", None, dict[int, list[GroupReport]])
         merged = {group: found for each in coordinators.values() for group, found in each.items()}
+        coordinator_topic = catalogue.topic(COORDINATOR_TOPIC)
+        complete = coordinator_topic is None or all(group in merged for group in coordinator_topic.groups)
         groups = sorted((each for found in merged.values() for each in found), key=lambda each: each.name)
         readers: defaultdict[int, list[GroupReport]] = defaultdict(list)
         offsets: defaultdict[int, set[int]] = defaultdict(set)
@@ -117,23 +125,22 @@ class ClusterOverview:
         leaders = await self._ask(responsive, "partitions", offsets, dict[int, PartitionReport])
         partitions = {group: report for each in leaders.values() for group, report in each.items()}
         silent = set(up).difference(leaders)
-        destinations, lags, topics = [], Counter[str](), defaultdict[str, list[str]](list)
+        destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
         listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
         async for topic in in_slices(self.clock, listed):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
             reports = [partitions.get(group) for group in topic.groups]
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
             replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
-            destinations.append(build_destination(topic, replicas, reports, outages, shared, reading))
-            for each in destinations[-1].subscriptions:
-                if each.kind in ("group", "stream"):
-                    lags[each.name] += each.backlog
-                    topics[each.name].append(topic.name)
+            destinations.append(build_destination(topic, replicas, reports, outages, shared, reading, complete))
+            for group in reading:
+                positions[group.name] += group_offsets(topic, reports, group)
         return Overview(
             time_ms,
             destinations,
-            [Group(g.name, g.protocol, g.state, g.members, topics[g.name], lags[g.name]) for g in groups],
+            [_group(each, positions[each.name]) for each in groups],
             [node.node_id for node in catalogue.nodes() if node.node_id not in leaders],
+            complete,
         )
 
     def _outage(self, group: int, silent: set[int]) -> str:
@@ -162,6 +169,8 @@ class ClusterOverview:
         match request:
             case "groups":
                 return self._local.groups()
+            case "readers":
+                return self._local.readers(argument)
             case "partitions":
                 return self._local.partitions(argument)
             case "connections":
@@ -178,3 +187,8 @@ class ClusterOverview:
             return [], [msgpack.encode(await self._handle(head[0], msgpack.decode(payload)))]
 
         return spawn_request(self._tasks, "overview report", respond())
+
+
+def _group(report: GroupReport, offsets: list[GroupOffset]) -> Group:
+    topics, lag = list(dict.fromkeys(each.topic for each in offsets)), total(each.lag for each in offsets)
+    return Group(report.name, report.protocol, report.state, report.members, topics, lag, offsets)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from cluster.catalogue.topics import Topic
 from node.broker.leader_reports import GroupReport, PartitionReport
-from node.broker.overview_results import Destination, Subscription
+from node.broker.overview_results import Destination, GroupOffset, Subscription, largest, total
 from node.broker.stuck import explain, is_paused
 from node.partition.delivery_report import DeliveryReport
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -22,6 +22,7 @@ def build_destination(
     outages: Iterable[str],
     shared: Iterable[str],
     groups: Iterable[GroupReport],
+    groups_complete: bool,
 ) -> Destination:
     """`outages` are the codes of the partitions without a report, and `shared` names the shared subscriptions."""
     present = [each for each in reports if each is not None]
@@ -38,26 +39,40 @@ def build_destination(
         rows.append(_subscription(group.name, "group" if group.members else "stream", reports, lags, codes))
     for name, report in sorted(present[0].redis.items()) if present else ():
         rows.append(_subscription(name.decode(errors="backslashreplace"), "redis", present[:1], [report], codes))
+    available = len(present) == len(reports)
+    # Stands for the figures of subscriptions that may exist but were not reported.
+    missing: list[int | None] = [] if available and (is_queue or groups_complete) else [None]
     return Destination(
         name=topic.name,
         kind=topic.kind,
         partitions=len(reports),
         replicas=replicas,
-        records=sum([each.records for each in present]),
-        backlog=max([each.backlog for each in rows], default=0),
-        size_bytes=sum([each.size_bytes for each in present]),
-        leased=sum([each.leased for each in rows]),
-        delayed=max([each.delayed for each in rows], default=0),
-        consumers=sum([each.consumers for each in rows]),
-        published=sum([each.end for each in present]),
-        consumed=sum([each.consumed for each in rows]),
-        oldest_age_ms=max([each.oldest_age_ms for each in rows], default=0),
+        records=sum([each.records for each in present]) if available else None,
+        backlog=largest([each.backlog for each in rows] + missing),
+        size_bytes=sum([each.size_bytes for each in present]) if available else None,
+        leased=total([each.leased for each in rows]) if available else None,
+        delayed=largest([each.delayed for each in rows]) if available else None,
+        consumers=total([each.consumers for each in rows] + missing),
+        published=sum([each.end for each in present]) if available else None,
+        consumed=total([each.consumed for each in rows] + missing),
+        oldest_age_ms=largest([each.oldest_age_ms for each in rows] + missing),
+        dead_letters=total([each.dead_letters for each in rows]) if available else None,
         paused=paused,
         unavailable_partitions=len(reports) - len(present),
         under_replicated_partitions=sum([each.under_replicated for each in present]),
         stuck=rows[0].stuck if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
     )
+
+
+def group_offsets(topic: Topic, reports: Reports, group: GroupReport) -> list[GroupOffset]:
+    committed = group.offsets[topic.topic_id]
+    return [
+        GroupOffset(topic.name, n, committed.get(n), each.end, _lag(each, committed.get(n, 0), 0).backlog)
+        if each is not None
+        else GroupOffset(topic.name, n, committed.get(n), None, None)
+        for n, each in enumerate(reports)
+    ]
 
 
 def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryReport:
@@ -68,29 +83,25 @@ def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryRepor
 def _subscription(
     name: str, kind: str, partitions: Reports, reports: Sequence[DeliveryReport | None], codes: list[str]
 ) -> Subscription:
-    backlog = leased = delayed = consumers = end = age_ms = 0
-    codes = list(codes)
-    for partition, report in zip(partitions, reports, strict=True):
-        if partition is not None and report is not None:
-            end += partition.end
-            backlog += report.backlog
-            leased += report.leased
-            delayed += report.delayed
-            consumers = max(consumers, report.consumers)  # a consumer attaches to every partition
-            age_ms = max(age_ms, report.oldest_age_ms)
-            codes += report.stuck
-    backlogs = [each.backlog if each is not None else 0 for each in reports]
-    stuck = explain(codes, consumers)
+    present = [each for each in reports if each is not None]
+    consumers = max([each.consumers for each in present], default=0)  # a consumer attaches to every partition
+    # Redis keeps a consumer's name after it has gone, so only the leader's codes say whether one is active.
+    stuck = explain([*codes, *(code for each in present for code in each.stuck)], consumers * (kind != "redis"))
+    backlogs = [each.backlog if each is not None else None for each in reports]
+    if len(present) < len(reports):
+        return Subscription(name, kind, None, None, None, None, None, None, backlogs, False, stuck, None)
+    backlog = sum([each.backlog for each in present])
     return Subscription(
-        name,
-        kind,
-        backlog,
-        leased,
-        delayed,
-        consumers,
-        end - backlog,
-        age_ms,
-        backlogs,
-        None not in reports,
-        stuck,
+        name=name,
+        kind=kind,
+        backlog=backlog,
+        leased=sum([each.leased for each in present]),
+        delayed=sum([each.delayed for each in present]),
+        consumers=consumers,
+        consumed=sum([each.end for each in partitions if each is not None]) - backlog,
+        oldest_age_ms=largest([each.oldest_age_ms for each in present]),
+        partition_backlogs=backlogs,
+        complete=True,
+        stuck=stuck,
+        dead_letters=sum([each.dead_letters for each in present]),
     )

@@ -94,6 +94,8 @@ class ReplicaLag:
     partition: str
     node: int
     lag_entries: int
+    state: str | UnsetType = UNSET
+    """Either "behind" or "unreachable". An unreachable follower may lack no entry yet."""
 
 
 @dataclass(frozen=True, slots=True)

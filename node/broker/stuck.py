@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
-from node.partition.delivery_report import POLLED_MS
+from node.partition.delivery_report import POLLED_MS, PROGRESS, REDELIVERIES, STALLED_MS, UNACKNOWLEDGED_MS
 from node.partition.describe import PartitionStats
 
 
@@ -18,8 +18,13 @@ class Stuck:
     code: str
     message: str
     advice: str
+    severity: str = "warning"
+    """It is "info" if the messages wait because of a setting or delivery option."""
 
 
+_STALLED = f"{STALLED_MS // 1000} s"
+_STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
+"""The reasons that do not apply while any partition makes progress."""
 _REASONS = (
     Stuck(
         "no_quorum",
@@ -36,16 +41,18 @@ _REASONS = (
         "Disk full: publishes are refused because too few replicas have free space.",
         "Add disk space, or free some by consuming, purging or shortening retention.",
     ),
-    Stuck("paused", "Paused: messages are accepted but not delivered.", "Run `plait queue resume`."),
+    Stuck(
+        "paused", "Paused: messages are accepted but not delivered.", "Resume the queue to deliver them.", "info"
+    ),
     Stuck(
         "no_consumers",
-        f"No consumers: messages are ready, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
+        f"No consumers: messages wait, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
         "Start a consumer.",
     ),
     Stuck(
         "prefetch_full",
-        "Prefetch full: messages are ready, but no consumer can take more until it acknowledges some.",
-        "Check that the consumers acknowledge their messages, raise their prefetch, or add consumers.",
+        f"Prefetch full: the consumers can take no more messages and have acknowledged none for {_STALLED}.",
+        "Check that the consumers that hold messages are running and acknowledge them.",
     ),
     Stuck(
         "blocked_group",
@@ -53,14 +60,32 @@ _REASONS = (
         "Acknowledge or reject the group's first message, or wait for its lease or delay to end.",
     ),
     Stuck(
+        "unacknowledged",
+        f"Unacknowledged: consumers have held messages for over {UNACKNOWLEDGED_MS // 60_000} min.",
+        "Check that the consumers that hold them are running and acknowledge them.",
+    ),
+    Stuck(
+        "redelivering",
+        f"Redelivering: the oldest message was delivered {REDELIVERIES} times or more, "
+        f"and none was acknowledged for {_STALLED}.",
+        "Fix the consumer, or set max_deliveries and a dead-letter queue.",
+    ),
+    Stuck(
+        "open_transaction",
+        "Open transaction: the oldest message is locked until a transaction commits or aborts.",
+        "Find it with `plait transaction list`. Wait for its timeout, or run `plait transaction abort`.",
+    ),
+    Stuck(
         "rate_limited",
         "Rate limited: deliveries have reached the queue's limit.",
         "Raise the max_deliver_records_per_s setting.",
+        "info",
     ),
     Stuck(
         "delayed",
         "Delayed: the remaining messages wait for their delivery time or a retry delay.",
         "Wait until they are due.",
+        "info",
     ),
     Stuck(
         "dead_letters_blocked",
@@ -72,14 +97,23 @@ _REASONS = (
 
 def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     """Combine the codes of several partitions, most serious first. `consumers` is nonzero if any has one."""
-    found = set(codes)
-    if not found:
+    causes = {code: cause for code, _, cause in (each.partition(" ") for each in codes)}
+    if not causes:
         return []
+    found = set(causes)
     if consumers:  # a pull consumer need not visit every partition
         found.discard("no_consumers")
+    if PROGRESS in found:
+        found -= _STALLS
     if "paused" in found:
-        found -= {"prefetch_full", "rate_limited"}
-    return [each for each in _REASONS if each.code in found]
+        found -= {"prefetch_full", "rate_limited", "redelivering"}
+    if found & {"prefetch_full", "blocked_group"}:
+        found.discard("unacknowledged")
+    return [
+        replace(each, message=f"{each.message} Cause: {causes[each.code]}") if causes[each.code] else each
+        for each in _REASONS
+        if each.code in found
+    ]
 
 
 def is_paused(topic: Topic) -> bool:

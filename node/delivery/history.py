@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Container
 from typing import Any, NamedTuple
 
-from node.delivery.record_state import REASONS, UNDELIVERED, RecordState
+from node.delivery.record_state import REASONS, REJECTED, UNDELIVERED, RecordState
 
 HISTORY_EVENTS_MAX = 1_000
 """Capacity of each of the two event buffers, per subscription and partition."""
@@ -158,6 +158,12 @@ class History:
         if ACKED in kinds:
             events += [(first, last, state) for _, first, last, state, _ in self._acked]
         return [(first, last) for first, last, state in events if state.lease_id in lease_ids]
+
+    def last_settled_ms(self) -> int:
+        """Return the log time at which a consumer last acked or rejected a record, or 0."""
+        settled = (ACKED, REJECTED, DISCARDED + REJECTED)
+        acked_ms: int = self._latest[0]
+        return max(acked_ms, next((e.at_ms for e in reversed(self._others) if e.kind in settled), 0))
 
     def known_since(self, now_ms: int) -> tuple[int, int]:
         """Return the log times from which the history is complete: (for acks, for all other events)."""

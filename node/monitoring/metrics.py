@@ -118,6 +118,7 @@ class BacklogMetrics(NamedTuple):
     consumers: Metric
     consumed: Metric
     stuck: Metric
+    dead_letters: Metric
 
 
 def _backlog_metrics(noun: str, backlog: str, labels: tuple[str, ...]) -> BacklogMetrics:
@@ -132,6 +133,7 @@ def _backlog_metrics(noun: str, backlog: str, labels: tuple[str, ...]) -> Backlo
         metric("consumers", f"consumers of the {noun}."),
         metric("consumed_records_total", f"records that have left the {noun}'s {backlog}."),
         metric("stuck", f"1 for each reason why the {noun} does not deliver.", "reason"),
+        metric("waiting_dead_letter_records", f"the {noun}'s dead letters that have not reached their queue."),
     )
 
 

@@ -140,7 +140,12 @@ class StatusService:
         found = self._catalogue.partition_of(group.group)
         name = f"{found[0].name}/{found[1]}" if found is not None else f"group {group.group}"
         return [
-            {"partition": name if group.group else "catalogue", "node": each.node, "lag_entries": each.lag_entries}
+            {
+                "partition": name if group.group else "catalogue",
+                "node": each.node,
+                "lag_entries": each.lag_entries,
+                "state": "behind" if self._peers.is_up(each.node) else "unreachable",
+            }
             for each in group.followers()
             if not each.caught_up
         ]

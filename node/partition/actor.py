@@ -92,6 +92,7 @@ class Partition(Actor):
             context.tasks,
             lambda: self.log_time_ms(context.clock.monotonic_ns()),
             lambda subscription: context.dead_letter_of(self.topic, subscription),
+            lambda subscription: self.subscription_sync.filter_of(subscription),
         )
         self.policy = DeliveryPolicy(topic.settings, context.clock)
         self._settings_barrier = SettingsBarrier(context, self.state)

@@ -31,10 +31,12 @@ from node.partition.browse_cursor import (
 from node.partition.trace import trace_record
 from node.records.cache import RecordCache
 from node.records.entries import read_envelope
+from node.records.filtering import matcher_of
 from node.state.machine import PartitionState
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, StorageDamaged
+from plait.wire.filters import Filter
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
@@ -72,6 +74,7 @@ class Browser:
         tasks: Tasks,
         log_time_ms: Callable[[], int],
         dead_letter: Callable[[str], str] = lambda subscription: "",
+        filter_of: Callable[[str], Filter | None] = lambda subscription: None,
     ) -> None:
         """`dead_letter` maps a subscription's name to the name of its dead-letter queue."""
         self._name = name
@@ -80,6 +83,7 @@ class Browser:
         self._tasks = tasks
         self._log_time_ms = log_time_ms
         self._dead_letter = dead_letter
+        self._filter_of = filter_of
         self._in_flight = 0
 
     def peek(self, query: PeekQuery, promise: Promise[dict[str, Any]]) -> None:
@@ -172,13 +176,16 @@ class Browser:
     ) -> int:
         """Add the matching records of `run` to the page, and return the offset to resume at."""
         page.charge_records(run)
-        now_ms = self._log_time_ms()
+        now_ms, record_filter = self._log_time_ms(), self._filter_of(query.subscription)
+        matcher = matcher_of(record_filter) if record_filter is not None else None
         for record in iterate_run(run):
             if page.is_full:
                 return record.offset
             if not query.since_ms <= record.timestamp_ms < query.until_ms:
                 continue
             if query.header and not has_header(record, query.header, query.value):
+                continue
+            if matcher and record.offset >= shared.window.filtered_until and not matcher.matches(record):
                 continue
             name = state_name(shared, record.offset, state, now_ms)
             if name and query.state in ("", name) and (query.order == "offset" or name == READY):

@@ -1,17 +1,27 @@
-"""A leader's view of one queue or shared subscription: its figures, and why messages are not moving."""
+"""A leader's view of a queue, shared subscription or Redis group: its figures, and why messages are not moving."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
 from cluster.admission.limits import Backlog
-from node.delivery.record_state import DELAYED, RETURNED
+from node.delivery.inflight_window import InflightWindow
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
 from node.partition.actor import Partition
+from node.state.stream_groups import StreamGroup
 
 POLLED_MS = 30_000
 """How long a pull consumer counts as a consumer after its last request."""
-STALLED_MS = 1_000
-"""How long deliveries must stop before a full prefetch or a blocked message group is reported."""
+STALLED_MS = 60_000
+"""How long after its last ack a subscription still counts as making progress."""
+UNACKNOWLEDGED_MS = 300_000
+"""How long consumers may hold messages without an ack when no other message waits for them."""
+TRANSACTION_MS = 5_000
+"""The age at which a message that an open transaction locks is reported."""
+REDELIVERIES = 5
+"""The delivery count at which the oldest message is reported."""
+PROGRESS = "progress"
+"""Listed with the codes if a consumer settled a message recently. It cancels the stalls of other partitions."""
 
 
 class DeliveryReport(NamedTuple):
@@ -21,9 +31,11 @@ class DeliveryReport(NamedTuple):
     leased: int
     delayed: int
     consumers: int
-    oldest_age_ms: int
+    oldest_age_ms: int | None
+    """None if the oldest record was trimmed while it was pending."""
     stuck: list[str]
-    """Codes from node/broker/stuck.py."""
+    """Codes from node/broker/stuck.py. A space and a cause may follow a code."""
+    dead_letters: int = 0
 
 
 def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryReport:
@@ -31,31 +43,87 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     state, dispatcher = partition.state, partition.dispatcher
     shared = state.shared[name]
     window = shared.window
-    granted_ms, polled_ms = dispatcher.activity(name)
+    _, polled_ms = dispatcher.activity(name)
     consumers = dispatcher.consumer_count(name) or int(now_ms - polled_ms < POLLED_MS)
-    backlog = state.backlog_records() if state.is_queue else shared.backlog_records(state.next_offset)
-    stuck = ["dead_letters_blocked"] if state.outbox.records and partition.movers.dead_letter_problem else []
+    if state.is_queue:
+        backlog, dead_letters = state.backlog_records(), state.outbox.records
+        problem = partition.movers.dead_letter_problem
+    else:
+        subscribed = state.topic_subscriptions[name]
+        backlog, dead_letters = shared.backlog_records(state.next_offset), subscribed.outbox.records
+        problem = partition.subscription_sync.dead_letter_problem(subscribed.subscription_id)
+    idle_ms = now_ms - shared.history.last_settled_ms()
+    stuck = [PROGRESS] if idle_ms < STALLED_MS else []
+    if dead_letters and problem:
+        stuck.append(f"dead_letters_blocked {problem}")
     if not backlog:
-        return DeliveryReport(0, 0, 0, consumers, 0, stuck)
-    leased = window.leased_count + dispatcher.soft.records(name)
+        return DeliveryReport(0, 0, 0, consumers, 0, stuck, dead_letters)
+    leased, age = window.leased_count + dispatcher.soft.records(name), age_ms(partition, window.floor, now_ms)
+    report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
+    if code := _diagnose(partition, name, report, idle_ms, now_ms):
+        stuck.append(code)
+    return report
+
+
+def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: int, now_ms: int) -> str:
+    """Return the code of the reason why a backlog does not move, or an empty string."""
+    state, dispatcher, age = partition.state, partition.dispatcher, report.oldest_age_ms or 0
+    window = state.shared[name].window
     end = min(state.last_stable_offset, window.filtered_until)
     assigned = sum(last - first + 1 for first, last in window.reserved.ranges_from(window.end))
-    ready = window.ready.count + max(0, end - window.end - assigned)
-    stalled = now_ms - granted_ms >= STALLED_MS
-    if ready > 0:
-        if not consumers:
-            stuck.append("no_consumers")
-        elif partition.policy.next_ns is not None:
-            stuck.append("rate_limited")
-        elif stalled and dispatcher.is_out_of_credit(name, single=partition.policy.single):
-            stuck.append("prefetch_full")
-    elif len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
-        if stalled:
-            stuck.append("blocked_group")
-    elif window.counts[DELAYED] and not leased:
-        stuck.append("delayed")
-    age = age_ms(partition, window.floor, now_ms)
-    return DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck)
+    ready = window.ready.count > 0 or end - window.end > assigned
+    if not report.consumers and (ready or end < state.last_stable_offset):  # a filter runs only for consumers
+        return "no_consumers"
+    if ready and partition.policy.next_ns is not None:
+        return "rate_limited"
+    held_ms, (granted_ms, _) = _held_ms(window, now_ms), dispatcher.activity(name)
+    if min(now_ms - granted_ms, held_ms if report.leased else age) >= STALLED_MS:
+        if ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
+            return "prefetch_full"
+        if not ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
+            return "blocked_group"
+    if min(held_ms, idle_ms) >= UNACKNOWLEDGED_MS:
+        return "unacknowledged"
+    oldest = next((each for _, _, each in window.runs_from(window.floor)), UNDELIVERED)
+    if oldest.kind == HELD or state.last_stable_offset <= window.floor:
+        return "open_transaction" if age >= TRANSACTION_MS else ""
+    is_retried = oldest.deliveries >= REDELIVERIES and oldest.kind != DEAD_LETTER_PENDING
+    if is_retried and oldest.kind != DELAYED and now_ms - oldest.first_delivery_ms >= STALLED_MS:
+        return "redelivering"
+    return "delayed" if report.delayed and not (ready or report.leased) else ""
+
+
+def _held_ms(window: InflightWindow, now_ms: int) -> int:
+    """Return the age of the oldest durable lease, or 0."""
+    lease = next(iter(window.leases.by_id.values()), None)
+    runs = window.runs_of_lease(lease, 1) if lease is not None else []
+    return now_ms - runs[0][2].leased_ms if runs else 0
+
+
+async def report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, DeliveryReport]:
+    """Report each Redis group. Its backlog is the unread and the pending entries. Raises PlaitError."""
+    groups = sorted(partition.state.stream_groups.groups.items())
+    return {name: await _report_redis_group(partition, group, now_ms) for name, group in groups}
+
+
+async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: int) -> DeliveryReport:
+    state, consumers = partition.state, group.consumers.values()
+    is_current = group.last_id >= state.stream.last_id
+    cursor = state.next_offset if is_current else await partition.stream.seek(group.last_id + 1)
+    unread, pending = state.stream.count(cursor, state.next_offset), len(group.pending)
+    unread_ms = age_ms(partition, cursor, now_ms) if unread else 0
+    age: int | None = unread_ms
+    if pending:
+        offset = group.pending[next(group.pending.ids())].offset
+        age = max(unread_ms, age_ms(partition, offset, now_ms)) if offset >= state.start_offset else None
+    polled_ms = max((max(each.seen_ms, each.polled_ms) for each in consumers), default=0)
+    stuck = []
+    # A blocked read can be older than POLLED_MS, but it leaves no entry unread for that long.
+    if unread and (not consumers or min(now_ms - polled_ms, unread_ms) >= POLLED_MS):
+        stuck.append("no_consumers")
+    elif pending and now_ms - max((each.active_ms for each in consumers), default=0) >= UNACKNOWLEDGED_MS:
+        stuck.append("unacknowledged")
+    return DeliveryReport(unread + pending, pending, 0, len(consumers), age, stuck)
 
 
 def age_ms(partition: Partition, offset: int, now_ms: int) -> int:

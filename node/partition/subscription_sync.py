@@ -33,6 +33,7 @@ from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import read_header
 from plait.wire.errors import NotFound, NotLeader
+from plait.wire.filters import Filter
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise, rejected, resolved
 from replication.storage.log import GroupLog
@@ -187,6 +188,15 @@ class SubscriptionSync:
                 if subscribed.subscription_id in self._scanners:
                     consumed = self._dispatcher.consumer_count(name) > 0
                     self._scanners[subscribed.subscription_id].poll(consumed)
+
+    def filter_of(self, name: str) -> Filter | None:
+        found = self._context.subscriptions(self._topic.topic_id)[1].get(name)
+        return found.settings.filter if found is not None else None
+
+    def dead_letter_problem(self, subscription_id: int) -> str:
+        """Return the error that blocks a subscription's dead letters on the leader, or an empty string."""
+        mover = self._movers.get(subscription_id)
+        return mover.problem if mover is not None else ""
 
     def _start_of(self, subscription: Subscription) -> tuple[int, int | None]:
         """Return a subscription's start offset, and its start timestamp, which takes precedence if set."""

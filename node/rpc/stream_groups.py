@@ -13,6 +13,7 @@ from typing import Any, ClassVar
 import trio
 
 from node.partition.actor import Partition
+from node.partition.delivery_report import report_redis_groups
 from node.partition.stream_group_reads import GroupRead
 from node.records.stream_ids import StreamEntry
 from node.rpc.streams import StreamRpc
@@ -188,17 +189,14 @@ class PendingRangeRpc(StreamRpc[Any]):
 
 @dataclass(frozen=True, slots=True)
 class GroupBacklogsRpc(StreamRpc[Any]):
-    """Return [[group, unread entries, pending entries, consumers], ...]."""
+    """Return [[group, unread entries, pending entries, consumers, stuck codes], ...]."""
 
     KIND: ClassVar[int] = 233
     READ_ONLY: ClassVar[bool] = True
 
     async def run(self, partition: Partition) -> Any:
-        state, rows = partition.state, []
-        for name, group in sorted(state.stream_groups.groups.items()):
-            unread = state.stream.count(await partition.stream.seek(group.last_id + 1), state.next_offset)
-            rows.append([name, unread, len(group.pending), len(group.consumers)])
-        return rows
+        reports = await report_redis_groups(partition, partition.group_reads.now_ms())
+        return [[name, r.backlog - r.leased, r.leased, r.consumers, r.stuck] for name, r in reports.items()]
 
 
 def entry_bytes(entry: StreamEntry) -> int:

@@ -61,12 +61,42 @@ async def test_every_node_reports_the_same_figures(tmp_path):
                 ("audit", "stream", [1, 3]),
                 ("live", "group", [3, 3]),
             ]
+            assert found.groups_complete
             assert all(0 < each.oldest_age_ms < WAIT_S * 1_000 for each in (queue, *topic.subscriptions))
             assert [(each.name, each.members, each.topics, each.lag) for each in found.groups] == [
                 ("audit", 0, ["events"], 4),
                 ("live", 1, ["events"], 6),
             ]
             assert await node.broker.overview.get().wait() is found, "cached"
+        described = {each["subscription"]: each.get("lag_records") for each in await events.subscriptions()}
+        assert described == {"audit": 4, "live": 6, "mail": None}
+        assert [(each.committed, each.lag) for each in found.groups[0].offsets] == [(2, 1), (None, 3)]
+
+
+async def test_figures_of_unavailable_partitions_are_unknown(tmp_path):
+    async with running_cluster(tmp_path) as cluster:
+        broker = cluster.node(1).broker
+        async with plait.connect(cluster.addresses) as client:
+            events = await client.topic("events", partitions=3, replicas=1)
+            for number in range(3):
+                await events.publish(b"event", partition=number)
+            jobs = await client.queue("jobs", dead_letter="missing")
+            await jobs.publish(b"job")
+            await (await jobs.receive())[0].reject()
+        await broker.offsets.commit("audit", "events", [(0, 0)]).wait()
+        await overview_when(broker, lambda rows: (rows["events"].backlog, rows["jobs"].dead_letters) == (3, 1))
+        await cluster.kill(3)
+        found, rows = await overview_when(
+            broker, lambda rows: rows["events"].unavailable_partitions == 1 and rows["events"].subscriptions
+        )
+        topic, (group,) = rows["events"], found.groups
+        assert (topic.records, topic.backlog, topic.subscriptions[0].backlog, group.lag) == (None,) * 4
+        lags = [each.lag for each in group.offsets]
+        assert lags == topic.subscriptions[0].partition_backlogs
+        assert (lags.count(1), lags.count(None)) == (2, 1)
+        await cluster.kill(2)
+        found, _ = await overview_when(broker, lambda rows: rows["events"].unavailable_partitions > 1)
+        assert not found.groups_complete
 
 
 async def enable_authentication(cluster):

@@ -14,6 +14,8 @@ from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_authentication import environment, run_cli
 from tests.integration.virtual_time import in_virtual_time
 
+STALLED_S = 60
+
 
 def codes(reasons):
     return [each["code"] for each in reasons]
@@ -44,6 +46,7 @@ async def test_no_consumers_paused_and_prefetch_full(plait_broker, partitions, l
         await queue.resume()
         async with queue.consume(prefetch=1) as consumer:
             held = await anext(consumer)
+            await trio.sleep(STALLED_S)
             await reports(queue, "prefetch_full")
             await held.ack()
             for _ in range(11):
@@ -73,6 +76,7 @@ async def test_blocked_message_group(plait_broker):
             await queue.publish(b"job", group="a")
         async with queue.consume(prefetch=10) as consumer:
             head = await anext(consumer)
+            await trio.sleep(STALLED_S)
             await reports(queue, "blocked_group")
             await head.ack()
             await anext(consumer)
@@ -97,8 +101,60 @@ async def test_delayed_rate_limited_and_blocked_dead_letters(plait_broker):
         await failing.publish(b"job")
         await (await failing.receive())[0].reject()
         await reports(failing, "dead_letters_blocked")
+        assert "dead" in (await failing.describe()).stuck[0]["message"].partition("Cause:")[2].split()
         await client.queue("dead")
         await reports(failing)
+
+
+@pytest.mark.parametrize(("partitions", "leases"), [(1, "durable"), (3, "soft")])
+@in_virtual_time
+async def test_slow_consumer_is_not_stuck(plait_broker, partitions, leases):
+    async with plait_broker.connect() as client:
+        queue = await client.queue("jobs", partitions=partitions, leases=leases, lease_ms=3_600_000)
+        await queue.publish_many([b"job"] * 20)
+        async with queue.consume(prefetch=6) as consumer:
+            for _ in range(4):
+                message = await anext(consumer)
+                await trio.sleep(25)
+                assert (await queue.describe()).stuck == await client.diagnose("jobs") == []
+                await message.ack()
+
+
+@in_virtual_time
+async def test_unacknowledged_redelivering_and_open_transaction(plait_broker):
+    async with plait_broker.connect() as client:
+        held, looping = await client.queue("held", lease_ms=3_600_000), await client.queue("looping")
+        for queue in (held, looping):
+            await queue.publish(b"job")
+        async with held.consume(prefetch=10) as holder, looping.consume() as failing:
+            await anext(holder)
+            for _ in range(7):
+                message = await anext(failing)
+                await trio.sleep(10)
+                await message.nack()
+            await reports(looping, "redelivering")
+            await (await anext(failing)).ack()
+            await reports(held)
+            await trio.sleep(240)
+            await reports(held, "unacknowledged")
+        async with client.transaction() as transaction:
+            await transaction.publish(looping, b"job")
+            await reports(looping, "open_transaction")
+
+
+@in_virtual_time
+async def test_filtered_subscription_without_consumers_and_with_blocked_dead_letters(plait_broker):
+    async with plait_broker.connect() as client:
+        topic = await client.topic("events")
+        await topic.create_subscription("mail", filter=plait.Filter(headers={"a": "b"}), dead_letter="dead")
+        await topic.publish(b"other")
+        await topic.publish(b"match", headers={"a": "b"})
+        assert codes((await topic.subscriptions())[0]["stuck"]) == ["no_consumers"]
+        assert [each.value for each in await topic.peek("mail")] == [b"match"]
+        async with topic.subscribe("mail", shared=True) as consumer:
+            await (await anext(consumer)).reject()
+            await trio.sleep(5)
+            assert codes((await topic.subscriptions())[0]["stuck"]) == ["dead_letters_blocked"]
 
 
 async def test_damaged_partition_has_no_leader(tmp_path):

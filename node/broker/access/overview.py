@@ -48,7 +48,12 @@ class SessionOverview:
             if names.has(each.name) and guard.is_granted(each.name, *RIGHTS)
         ]
         groups = [
-            replace(each, name=names.unqualify(each.name), topics=[*map(names.unqualify, each.topics)])
+            replace(
+                each,
+                name=names.unqualify(each.name),
+                topics=[*map(names.unqualify, each.topics)],
+                offsets=[replace(row, topic=names.unqualify(row.topic)) for row in each.offsets],
+            )
             async for each in in_slices(clock, found.groups)
             if names.has(each.name)
             and guard.may_share("read", each.name)

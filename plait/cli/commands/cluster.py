@@ -19,7 +19,7 @@ COLUMNS = (
     *("node", "name", "state", "address", "leads", "replicas", "under_replicated"),
     *("backlog", "free_disk", "memory", "starts", "uptime", "version"),
 )
-LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries")
+LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries", "state")
 NONE = "none"
 SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
@@ -131,6 +131,7 @@ def _lag_row(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]
         "leader": node["node"],
         "lagging_on": each["node"],
         "lag_entries": each["lag_entries"],
+        "state": each.get("state"),
     }
 
 

@@ -17,7 +17,8 @@ QUORUM_CHECK_S = 2.0
 def print_stuck(reasons: Iterable[Mapping[str, str]], subject: str) -> None:
     for each in reasons:
         print()
-        print_line(f"{subject} is stuck. {each['message']}")
+        state = "waiting" if each.get("severity") == "info" else "stuck"
+        print_line(f"{subject} is {state}. {each['message']}")
         print_line(f"  {each['advice']}")
 
 

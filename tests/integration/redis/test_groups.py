@@ -130,7 +130,7 @@ def test_group_is_listed_among_the_subscriptions(broker, client, key):
     read(client, key, "a", count=2)
     with broker.native() as native:
         (group,) = native.topic(key, create=False).subscriptions()
-    assert group == {"subscription": "g", "kind": "redis", "lag_records": 3, "leased": 2, "consumers": 1}
+    assert group == {"subscription": "g", "kind": "redis", "lag_records": 5, "leased": 2, "consumers": 1}
 
 
 @pytest.mark.verify
