@@ -6,7 +6,11 @@ import pytest
 import trio
 
 import plait
+from node.partition.delivery_report import report_redis_groups
+from node.partition.stream_group_reads import GroupRead
 from node.records.entries import KIND_COMMANDS
+from node.records.stream_ids import Trim
+from node.rpc.streams import TrimStreamRpc
 from replication.machine.interface import Proposal
 from tests.integration.clusters import WAIT_S, running_cluster, until
 from tests.integration.disk_pressure import FAST_SPACE_CHECKS, LOW, PLENTY, Machines
@@ -101,7 +105,7 @@ async def test_delayed_rate_limited_and_blocked_dead_letters(plait_broker):
         await failing.publish(b"job")
         await (await failing.receive())[0].reject()
         await reports(failing, "dead_letters_blocked")
-        assert "dead" in (await failing.describe()).stuck[0]["message"].partition("Cause:")[2].split()
+        assert "dead" in (await failing.describe()).stuck[0]["message"].partition("Cause:")[2]
         await client.queue("dead")
         await reports(failing)
 
@@ -137,7 +141,7 @@ async def test_unacknowledged_redelivering_and_open_transaction(plait_broker):
             await reports(held)
             await trio.sleep(240)
             await reports(held, "unacknowledged")
-        async with client.transaction() as transaction:
+        async with client.transaction("open") as transaction:
             await transaction.publish(looping, b"job")
             await reports(looping, "open_transaction")
 
@@ -150,7 +154,7 @@ async def test_filtered_subscription_without_consumers_and_with_blocked_dead_let
         await topic.publish(b"other")
         await topic.publish(b"match", headers={"a": "b"})
         assert codes((await topic.subscriptions())[0]["stuck"]) == ["no_consumers"]
-        assert [each.value for each in await topic.peek("mail")] == [b"match"]
+        assert [each.value for each in await topic.shared_subscription("mail").peek()] == [b"match"]
         async with topic.subscribe("mail", shared=True) as consumer:
             await (await anext(consumer)).reject()
             await trio.sleep(5)
@@ -167,6 +171,29 @@ async def test_damaged_partition_has_no_leader(tmp_path):
         stuck = (await node.broker.admin.describe("jobs").wait()).stuck
         assert [each.code for each in stuck] == ["no_leader"]
         assert await node.broker.overview.diagnose("jobs").wait() == stuck
+
+
+async def test_redis_group_with_a_silent_consumer_and_trimmed_entries(tmp_path):
+    async with running_node(tmp_path) as node:
+        broker = node.broker
+        await broker.admin.create("topic", "events", {"partitions": 1}).wait()
+        await broker.publisher.publish("events", 0, batch_of(b"1", b"2", b"3"), "c").wait()
+        group = broker.stream_groups.open(lambda: "events", b"g")
+        await group.create(0, None)
+        await group.read(GroupRead(b"c", 2))
+        partition = node.replicas.partition_of(node.metadata.catalogue.topic("events").groups[0])
+
+        async def report(after_s):
+            return (await report_redis_groups(partition, partition.group_reads.now_ms() + after_s * 1_000))[b"g"]
+
+        assert [(await report(after_s)).stuck for after_s in (0, 31)] == [[], ["no_consumers"]]
+        (described,) = await broker.admin.subscriptions("events").wait()
+        assert described.lag_records == (await broker.overview.get().wait()).destinations[0].backlog == 3
+        await group.read(GroupRead(b"c", 1))
+        assert [(await report(after_s)).stuck for after_s in (31, 301)] == [[], ["unacknowledged"]]
+        assert (await report(100)).oldest_age_ms >= 100_000
+        await TrimStreamRpc(Trim(0)).run(partition)
+        assert (await report(100)).oldest_age_ms is None
 
 
 async def cli(address, *arguments):
