@@ -142,7 +142,8 @@ async def test_unacknowledged_redelivering_and_open_transaction(plait_broker):
             await trio.sleep(240)
             await reports(held, "unacknowledged")
         async with client.transaction("open") as transaction:
-            await transaction.publish(looping, b"job")
+            for _ in range(4):  # only full batches are sent before the commit
+                await transaction.publish(looping, bytes(600_000))
             await reports(looping, "open_transaction")
 
 
