@@ -23,7 +23,8 @@ PAUSE_S = 0.05
 BLOCK_MS = 500
 CLAIM_IDLE_MS = 2_000
 GROUP = "workers"
-RETRIABLE = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError)
+RETRIABLE = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError, redis.OutOfMemoryError)
+"""OOM is the reply while disks are full."""
 UNKNOWN_OUTCOME = "[outcome_unknown]"
 """The end of an ERR reply to a command that may have been applied."""
 
