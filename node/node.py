@@ -533,6 +533,7 @@ class Node:
             delete=lambda topic: self.metadata.submit_nowait(DeleteTopic(topic.name, topic.topic_id, 0)),
             has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),
             is_up=lambda node: self.peers.is_up(node),
+            is_restoring=lambda: catalogue.is_restoring,
             dead_letter_router=CatalogueRouter(self.metadata),
         )
 

@@ -71,8 +71,10 @@ class Users:
         return self._permissions.get((user, host))
 
     def permissions_of(self, user: str) -> dict[str, Permissions]:
-        """Return a user's permissions by virtual host."""
-        return {host: granted for (name, host), granted in self._permissions.items() if name == user}
+        """Return a user's permissions by virtual host, sorted by host."""
+        return {
+            host: self._permissions[user, host] for host in sorted(h for u, h in self._permissions if u == user)
+        }
 
     # Commands. Each validates before modifying the state, and returns whether the state changed.
 

@@ -68,6 +68,21 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
     return map(encode_entry, entries)
 
 
+def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[str, int, list[str]]]:
+    """Return (name, partition, its nodes that are down) for each partition that has no majority without `down`."""
+    labels = {each.node_id: f"node {each.node_id} ({each.native or each.name})" for each in catalogue.nodes()}
+    found = []
+    for topic in catalogue.topics() if down else ():
+        for number, group in enumerate(topic.groups):
+            assignment = catalogue.assignment(group)
+            if assignment is None or not assignment.settled:  # only the group knows its current voters
+                continue
+            missing = [labels[node] for node in assignment.voters.values() if node in down]
+            if 2 * len(missing) >= len(assignment.voters):
+                found.append((topic.name, number, missing))
+    return found
+
+
 def _is_exclusive(topic: Topic) -> bool:
     return isinstance(topic.settings, QueueSettings) and topic.settings.exclusive is not None
 
@@ -92,16 +107,25 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
 
 def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
     exchanges = catalogue.definitions.exchanges
+    bindings = [each for each in exchanges.bindings if each.to == "exchange" or each.destination in queues]
+    auto_delete = {(each.host, each.name) for each in exchanges.declared() if each.auto_delete}
+    auto_delete &= {(each.host, each.source) for each in exchanges.bindings}
+    dropped: set[tuple[str, str]] = set()
+    # An auto-delete exchange goes with its last binding, and so do the bindings to it.
+    while unbound := auto_delete - dropped - {(each.host, each.source) for each in bindings}:
+        dropped |= unbound
+        bindings = [b for b in bindings if b.to != "exchange" or (b.host, b.destination) not in unbound]
     for each in exchanges.declared():
+        if (each.host, each.name) in dropped:
+            continue
         attributes = dict(exchanges.attributes.get((each.host, each.name, "")))
         flags = each.durable, each.auto_delete, each.internal
         yield ExchangeEntry(each.host, each.name, each.type, *flags, dict(each.arguments), attributes)
-    for bound in exchanges.bindings:
-        if bound.to == "exchange" or bound.destination in queues:
-            owner = bound.host, bound.source, bound.destination
-            attributes = dict(exchanges.attributes.get(owner)) if bound.is_plain else {}
-            route = bound.host, bound.source, bound.to, bound.destination, bound.routing_key
-            yield BindingEntry(*route, dict(bound.arguments), attributes)
+    for bound in bindings:
+        owner = bound.host, bound.source, bound.destination
+        attributes = dict(exchanges.attributes.get(owner)) if bound.is_plain else {}
+        route = bound.host, bound.source, bound.to, bound.destination, bound.routing_key
+        yield BindingEntry(*route, dict(bound.arguments), attributes)
 
 
 def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: list[int]) -> list[Command]:

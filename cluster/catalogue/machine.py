@@ -128,6 +128,11 @@ class Catalogue:
     def topic(self, name: str) -> Topic | None:
         return self._topics.get(name)
 
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the restore of a backup has begun and not finished."""
+        return bool(self._topics.restore_markers)
+
     def check_create(self, command: CreateTopic) -> None:
         """Raise the error with which `command` would fail, without applying it."""
         self._topics.check_create(command)

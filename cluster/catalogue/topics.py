@@ -23,6 +23,7 @@ from cluster.model.topic_settings import (
     settings_to_mapping,
     settings_to_store,
 )
+from plait.wire.backup import is_restore_marker
 from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
 
 TOPICS_MAX = 100_000
@@ -61,6 +62,8 @@ class Topics:
         self._next_group = first_group
         self._topics: dict[int, Topic] = {}  # in id order
         self._by_name: dict[str, Topic] = {}
+        self.restore_markers: set[str] = set()
+        """The names of the topics that mark an unfinished restore."""
         self._by_group: dict[int, tuple[Topic, int]] = {}
         self._dead_letters = DeadLetterIndex()
         self.exclusive: dict[str, dict[int, Topic]] = {}
@@ -176,6 +179,7 @@ class Topics:
         return self._store(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
 
     def remove(self, topic: Topic) -> None:
+        self.restore_markers.discard(topic.name)
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
         self._dead_letters.remove(topic.topic_id)
         if name := _connection_of(topic):
@@ -188,6 +192,8 @@ class Topics:
     def _store(self, topic: Topic) -> Topic:
         self._topics[topic.topic_id] = topic
         self._by_name[topic.name] = topic
+        if topic.kind == "topic" and is_restore_marker(topic.name):
+            self.restore_markers.add(topic.name)
         self._dead_letters.put(topic.topic_id, topic.settings.dead_letter)
         if name := _connection_of(topic):
             self.exclusive.setdefault(name, {})[topic.topic_id] = topic
@@ -210,6 +216,7 @@ class Topics:
     def restore(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:
         """Restore the table from the results of `counters` and `encoded`."""
         self._next_topic_id, self._next_group = next_topic_id, next_group
+        self.restore_markers.clear()
         for index in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
             index.clear()
         self._dead_letters.clear()

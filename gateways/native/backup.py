@@ -11,7 +11,7 @@ def definitions(session: Session, request: BackupDefinitions, _: memoryview) -> 
     session.reply_with(
         request.correlation,
         session.broker.backup.definitions(),
-        lambda entries: messages.ok(request.correlation, payload=[entries]),
+        lambda found: messages.ok(request.correlation, found.unavailable, payload=[found.entries]),
     )
 
 

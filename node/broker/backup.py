@@ -7,7 +7,7 @@ from itertools import groupby
 
 import trio
 
-from cluster.catalogue.backup import encoded_entries, restore_commands
+from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
 from cluster.model.backup_entries import DeadlineEntry, OffsetsEntry, StringEntry, decode_entry, encode_entry
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.key_commands import ChangeKeys
@@ -32,6 +32,13 @@ ENTRIES_PER_STEP = 200
 """Entries that are encoded before the event loop may run other work."""
 OFFSETS_PER_COMMIT = 250
 """Keeps a commit below COMMIT_METADATA_BYTES_MAX."""
+
+
+@dataclass(frozen=True, slots=True)
+class Definitions:
+    entries: bytes
+    unavailable: list[tuple[str, int, list[str]]]
+    """See `unavailable_partitions`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +69,7 @@ class BackupEntries:
         self._clock = clock
         self._keys = keys
 
-    def definitions(self) -> Promise[bytes]:
+    def definitions(self) -> Promise[Definitions]:
         """List all definitions as of one moment (linearizable). Rejects with LimitReached."""
         return spawn_request(self._tasks, "backup-definitions", self._definitions())
 
@@ -74,7 +81,7 @@ class BackupEntries:
         """Restore one entry. Safe to repeat."""
         return spawn_request(self._tasks, "restore-entry", self._restore(entry))
 
-    async def _definitions(self) -> bytes:
+    async def _definitions(self) -> Definitions:
         await self._metadata.read_barrier()
         check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         encoded = bytearray()
@@ -87,7 +94,9 @@ class BackupEntries:
                 )
             if count % ENTRIES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
-        return bytes(encoded)
+        return Definitions(
+            bytes(encoded), unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes())
+        )
 
     async def _offsets(self, coordinator: int, after: str) -> OffsetsPage:
         check_features(ACCOUNTING_FEATURE, self._catalogue.features)

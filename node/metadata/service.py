@@ -43,7 +43,8 @@ from cluster.model.topic_settings import check_applicable, settings_changed, set
 from node.groups.command_replica import CommandReplica
 from node.groups.leader_hints import LeaderHints
 from node.metadata.rpc import CatalogueRpc
-from plait.wire.errors import OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
+from plait.wire.backup import is_restore_marker
+from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
 from plait.wire.pinning import parse_pinned
 from replication.machine.interface import RestoreCallback
 from replication.peers.join import Join
@@ -133,6 +134,8 @@ class Metadata:
 
     async def create(self, kind: str, name: str, settings: dict[str, Any], record_limit_bytes: int) -> Topic:
         """Create a topic or queue. Raises PlaitError."""
+        if is_restore_marker(name):
+            raise NameInvalid(f"the name {name!r} is reserved for `plait restore`; choose another")
         settings_from(kind, settings, record_limit_bytes)
         check_applicable(kind, settings)
         topic = await self.submit(

@@ -77,6 +77,7 @@ class Partition(Actor):
         settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
         self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
         self.publishes.features = context.features
+        self.publishes.cluster_is_restoring = context.is_restoring
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
         self.stream = StreamReader(self, log, context.tasks)
         self.group_reads = StreamGroupReads(

@@ -91,6 +91,8 @@ class PartitionContext:
     dead_letter_router: DeadLetterRouter | None = None
     is_up: Callable[[int], bool] = lambda node: True
     """Returns whether a node is reachable from this one."""
+    is_restoring: Callable[[], bool] = lambda: False
+    """Returns whether a backup is being restored into the cluster."""
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)

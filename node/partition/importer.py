@@ -75,7 +75,7 @@ class Importer:
         if page.is_queue != partition.state.is_queue:
             raise self._refused(f"is a {partition.topic.kind}, and the page is not from one")
         if partition.publishes.proposed_next:
-            raise self._refused("has received messages", "restore into a new cluster")
+            raise self._refused("has received messages", "move them elsewhere, delete it, and restore again")
         if progress.is_active and (progress.export_id, progress.snapshot_bytes) != (
             page.export_id,
             page.snapshot_bytes,

@@ -132,6 +132,7 @@ class PublishHandler:
         """Whether the leader replaces the producer's timestamps with its own (Kafka's LogAppendTime)."""
         self.is_importing = False
         """Whether publishes are refused because a backup is being restored (node/partition/importer.py)."""
+        self.cluster_is_restoring: Callable[[], bool] = lambda: False
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""
         self._name = name
@@ -282,6 +283,10 @@ class PublishHandler:
             return NO_BACKLOG
         return Backlog(self._state.backlog_records(), self._state.backlog_bytes())
 
+    def _awaits_import(self) -> bool:
+        """Return whether a running restore may still import this partition, which must then be empty."""
+        return not self.proposed_next and not self._state.imported.export_id and self.cluster_is_restoring()
+
     def _handle_forwarded_retry(self, publish: Publish) -> bool:
         """Give a forwarded retry the result of the original request. Return False if `publish` is not a retry."""
         origin = publish.origin
@@ -343,7 +348,7 @@ class PublishHandler:
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
             return
-        if self.is_importing:
+        if self.is_importing or self._awaits_import():
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Any
 
 from plait.wire.fields import NAME, U31, Layout
 from plait.wire.requests import Request, request
 
+MARKER_PREFIX = "restore-in-progress-"
+"""With a backup's id, names the topic that exists while that backup is being restored."""
+_MARKER = re.compile(MARKER_PREFIX + "[0-9a-f]{16}")
+
+
+def is_restore_marker(name: str) -> bool:
+    return _MARKER.fullmatch(name) is not None
+
 
 @dataclass(slots=True)
 class BackupDefinitions(Request):
+    """The response's field lists the partitions without a majority, as [name, partition, nodes that are down]."""
+
     KIND = 170
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
-from node.broker.backup import OffsetsPage
+from node.broker.backup import Definitions, OffsetsPage
 from replication.runtime.actor import Promise
 
 
@@ -15,7 +15,7 @@ class SessionBackup:
         self._broker = broker
         self._guard = guard
 
-    def definitions(self) -> Promise[bytes]:
+    def definitions(self) -> Promise[Definitions]:
         self._guard.administer("back up or restore the cluster")
         return self._broker.backup.definitions()
 

@@ -15,7 +15,9 @@ from plait.cli.backup.directory import (
     OFFSETS,
     Entry,
     Manifest,
+    Omitted,
     Section,
+    abridged,
     complete,
     new_backup,
     write_item,
@@ -26,19 +28,23 @@ from plait.cli.common.output import Progress
 from plait.client.connection import Connection
 from plait.client.partition_transfer import ExportInterrupted, PartitionExport
 from plait.version import __version__
-from plait.wire.errors import InUse, NotFound
+from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable
 from plait.wire.pinning import PinnedName
 
 PARTITION_ATTEMPTS = 10
 """How often the copy of one partition may start, which it does again after a leader change."""
 
 
-async def create_backup(connection: Connection, directory: Path) -> Manifest:
-    """Raises PlaitError or OSError, and then leaves the directory empty."""
+async def create_backup(connection: Connection, directory: Path, *, skip_unavailable: bool) -> Manifest:
+    """Raises PlaitError or OSError, and then leaves no files."""
     started, cluster_id = _now(), connection.cluster_id
-    definitions = await list_definitions(connection)
+    definitions, unavailable = await list_definitions(connection)
     if backup_id := unfinished_restore(definitions):
         raise InUse(f"the restore of backup {backup_id} into this cluster is incomplete; finish it first")
+    topics = sources_first(definitions)
+    names = {each["name"] for each in topics}
+    copier = _Copier(connection, cluster_id, skip_unavailable)
+    copier.omit([each for each in unavailable if each.name in names])
     with new_backup(directory):
         counts: Counter[str] = Counter()
         # Offsets come before messages, so that no offset is past the end of its partition.
@@ -47,38 +53,69 @@ async def create_backup(connection: Connection, directory: Path) -> Manifest:
                 write_item(file, entry)
                 counts["offsets"] += len(entry["offsets"])
         with (directory / MESSAGES).open("wb") as file:
-            sections, deleted = await _copy_topics(connection, cluster_id, sources_first(definitions), file)
+            sections, deleted = await copier.copy_topics(topics, file)
         with (directory / DEFINITIONS).open("wb") as file:
             for entry in definitions:
                 if _topic_of(entry) not in deleted:
                     write_item(file, entry)
                     counts[entry["type"]] += 1
         counts["message"] = sum(each.messages for each in sections)
-        manifest = Manifest(FORMAT, token_hex(8), __version__, cluster_id, started, _now(), counts, sections)
+        omitted = [each for each in copier.omitted.values() if each.name not in deleted]
+        manifest = Manifest(
+            FORMAT, token_hex(8), __version__, cluster_id, started, _now(), counts, sections, omitted
+        )
         complete(directory, manifest)
     return manifest
 
 
-async def _copy_topics(
-    connection: Connection, cluster_id: str, topics: list[Entry], file: BinaryIO
-) -> tuple[list[Section], set[str]]:
-    """Return the sections written, and the names of the queues and topics that were deleted meanwhile."""
-    sections, deleted = [], set()
-    with Progress("partitions", sum(each["settings"]["partitions"] for each in topics)) as progress:
-        for topic in topics:
-            start_bytes, name = file.tell(), topic["name"]
-            pinned = PinnedName(name, cluster_id, topic["id"]).encode()
+class _Copier:
+    """Copies partitions, and applies `--skip-unavailable` to those that cannot be read."""
+
+    def __init__(self, connection: Connection, cluster_id: str, skip_unavailable: bool) -> None:
+        self._connection = connection
+        self._cluster_id = cluster_id
+        self._skip_unavailable = skip_unavailable
+        self.omitted: dict[tuple[str, int], Omitted] = {}
+
+    def omit(self, partitions: list[Omitted]) -> None:
+        if partitions and not self._skip_unavailable:
+            raise Unavailable(
+                f"cannot read {abridged(partitions)}; no backup was written: bring the nodes back, "
+                "or pass --skip-unavailable to back up the rest"
+            )
+        self.omitted |= {(each.name, each.partition): each for each in partitions}
+
+    async def copy_topics(self, topics: list[Entry], file: BinaryIO) -> tuple[list[Section], set[str]]:
+        """Return the sections written, and the names of the queues and topics that were deleted meanwhile."""
+        sections, deleted = [], set()
+        with Progress("partitions", sum(each["settings"]["partitions"] for each in topics)) as progress:
+            for topic in topics:
+                start_bytes = file.tell()
+                try:
+                    sections += await self._copy_topic(topic, file, progress)
+                except NotFound:
+                    if self._connection.cluster_id != self._cluster_id:
+                        raise
+                    file.truncate(file.seek(start_bytes))
+                    deleted.add(topic["name"])
+        return sections, deleted
+
+    async def _copy_topic(self, topic: Entry, file: BinaryIO, progress: Progress) -> list[Section]:
+        name, sections = topic["name"], []
+        pinned = PinnedName(name, self._cluster_id, topic["id"]).encode()
+        for number in range(topic["settings"]["partitions"]):
+            if (name, number) in self.omitted:
+                progress.advance(1)
+                continue
+            start_bytes = file.tell()
             try:
-                sections += [
-                    await _copy_partition(connection, name, pinned, number, file, progress)
-                    for number in range(topic["settings"]["partitions"])
-                ]
-            except NotFound:
-                if connection.cluster_id != cluster_id:
-                    raise
+                sections.append(await _copy_partition(self._connection, name, pinned, number, file, progress))
+            except (TimedOut, Unavailable, OutcomeUnknown):
                 file.truncate(file.seek(start_bytes))
-                deleted.add(name)
-    return sections, deleted
+                _, unavailable = await list_definitions(self._connection)  # raises if the whole cluster is down
+                found = (each for each in unavailable if (each.name, each.partition) == (name, number))
+                self.omit([next(found, Omitted(name, number, []))])
+        return sections
 
 
 async def _copy_partition(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from io import BufferedReader
@@ -25,6 +26,7 @@ FILES = (MANIFEST, DEFINITIONS, OFFSETS, MESSAGES)
 CHECKSUMS = "SHA256SUMS"
 """Written last, so a backup without it is partial."""
 CHUNK_BYTES = 1 << 20
+NAMES_SHOWN = 5
 
 Entry = dict[str, Any]
 """A definition, or a group's offsets in one topic. The broker encodes and validates entries."""
@@ -46,6 +48,19 @@ class Section(msgspec.Struct, frozen=True):
     messages: int
 
 
+class Omitted(msgspec.Struct, frozen=True):
+    """A partition that was unavailable, so that the backup lacks its messages."""
+
+    name: str
+    partition: int
+    nodes: list[str]
+    """Those of its nodes that were down."""
+
+    def __str__(self) -> str:
+        cause = f"down: {', '.join(self.nodes)}" if self.nodes else "no leader answered"
+        return f"partition {self.partition} of {self.name!r} [{cause}]"
+
+
 class Manifest(msgspec.Struct, frozen=True):
     format: int
     id: str
@@ -56,15 +71,19 @@ class Manifest(msgspec.Struct, frozen=True):
     counts: dict[str, int]
     """The number of entries of each type, and of messages."""
     partitions: list[Section]
+    omitted: list[Omitted] = []
 
 
 @contextmanager
 def new_backup(directory: Path) -> Iterator[None]:
     """Create a private directory with empty files, and remove them if the block fails. Raises BackupInvalid."""
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        raise BackupInvalid(f"{directory} exists and is not an empty directory; choose a new one")
+    if existed := directory.exists():
+        _check_empty(directory)
     directory.mkdir(0o700, parents=True, exist_ok=True)
-    _create(directory / MANIFEST)  # fails if another backup has just taken the directory
+    try:
+        _create(directory / MANIFEST)
+    except FileExistsError:
+        raise BackupInvalid(f"another backup is writing to {directory}; choose a new directory") from None
     try:
         for name in FILES[1:]:
             _create(directory / name)
@@ -73,6 +92,9 @@ def new_backup(directory: Path) -> Iterator[None]:
         for name in (CHECKSUMS, *FILES):
             with suppress(OSError):
                 (directory / name).unlink()
+        if not existed:
+            with suppress(OSError):
+                directory.rmdir()
         raise
 
 
@@ -93,7 +115,7 @@ def complete(directory: Path, manifest: Manifest) -> None:
 def verify(directory: Path) -> Manifest:
     """Read the whole backup and return its manifest. Raises BackupInvalid."""
     if not (directory / MANIFEST).is_file():
-        raise BackupInvalid(f"{directory} has no {MANIFEST}; pass a directory that `plait backup` wrote")
+        raise BackupInvalid(_why_no_backup(directory))
     text = (directory / MANIFEST).read_bytes()
     with suppress(ValueError, msgspec.DecodeError):  # the checksum reports damage
         if (found := msgspec.json.decode(text, type=_Versioned).format) != FORMAT:
@@ -103,9 +125,14 @@ def verify(directory: Path) -> Manifest:
     for name in (CHECKSUMS, *FILES):
         if not (directory / name).is_file():
             raise BackupInvalid(f"{directory} is a partial backup: {name} is missing; use another backup")
-    expected = (directory / CHECKSUMS).read_bytes().splitlines()
+    lines = (directory / CHECKSUMS).read_text("ascii", "replace")
+    expected = {name: digest for digest, name in re.findall(r"(?m)^([0-9a-f]{64}) [ *](?:\./)?(.+)$", lines)}
+    if missing := [name for name in FILES if name not in expected]:
+        raise BackupInvalid(
+            f"{directory} is damaged: {CHECKSUMS} has no line for {missing[0]}; use another backup"
+        )
     for name, digest in _digests(directory, "verifying"):
-        if f"{digest}  {name}".encode() not in expected:
+        if digest != expected[name]:
             raise BackupInvalid(f"{directory} is damaged: {name} does not match {CHECKSUMS}; use another backup")
     try:
         return msgspec.json.decode(text, type=Manifest)
@@ -122,12 +149,57 @@ def read_items(file: BufferedReader, end_bytes: int | None = None) -> Iterator[A
             raise BackupInvalid(f"the backup has invalid CBOR ({error}); use another backup")
 
 
+def read_entries(directory: Path, name: str) -> Iterator[Entry]:
+    with (directory / name).open("rb") as file:
+        yield from read_items(file)
+
+
+def read_pages(directory: Path, section: Section) -> Iterator[bytes]:
+    with (directory / MESSAGES).open("rb") as file:
+        file.seek(section.start_bytes)
+        yield from read_items(file, section.start_bytes + section.size_bytes)
+
+
+def abridged(items: Sequence[object]) -> str:
+    more = f" and {len(items) - NAMES_SHOWN:,} more" if len(items) > NAMES_SHOWN else ""
+    return ", ".join(map(str, items[:NAMES_SHOWN])) + more
+
+
 def write_item(file: BinaryIO, item: object) -> None:
     file.write(cbor2.dumps(item))
 
 
 class _Versioned(msgspec.Struct):
     format: int
+
+
+def _check_empty(directory: Path) -> None:
+    if not directory.is_dir():
+        raise BackupInvalid(f"{directory} is not a directory; choose a new directory")
+    names = {each.name for each in directory.iterdir()} - {"lost+found"}
+    if {MANIFEST, CHECKSUMS} <= names:
+        raise BackupInvalid(f"{directory} already holds a backup; choose a new directory")
+    if names and names <= set(FILES):
+        raise BackupInvalid(
+            f"{directory} holds a partial backup, from a command that was killed or still runs; "
+            "delete it once no backup is running"
+        )
+    if names:
+        raise BackupInvalid(f"{directory} is not empty; choose a new directory, such as {directory / 'backup'}")
+
+
+def _why_no_backup(path: Path) -> str:
+    if not path.exists():
+        return f"{path} does not exist; pass a directory that `plait backup` wrote"
+    if not path.is_dir():
+        if path.name in (CHECKSUMS, *FILES):
+            return f"{path} is one file of a backup; pass its directory"
+        return f"{path} is a file; if it is an archive, unpack it and pass the directory"
+    if inner := sorted(each.parent for each in path.glob(f"*/{MANIFEST}")):
+        return f"{path} is not a backup; pass one of those in it: {abridged(inner)}"
+    if (path / MESSAGES).exists():
+        return f"{path} is a partial backup: {MANIFEST} is missing; use another backup"
+    return f"{path} has no {MANIFEST}; pass a directory that `plait backup` wrote"
 
 
 def _digests(directory: Path, label: str) -> list[tuple[str, str]]:

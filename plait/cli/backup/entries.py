@@ -8,17 +8,16 @@ from io import BufferedReader, BytesIO
 
 import cbor2
 
-from plait.cli.backup.directory import Entry, read_items
+from plait.cli.backup.directory import Entry, Omitted, read_items
 from plait.client.connection import Connection
-from plait.wire.backup import BackupDefinitions, BackupOffsets, RestoreEntry
+from plait.wire.backup import MARKER_PREFIX, BackupDefinitions, BackupOffsets, RestoreEntry, is_restore_marker
 from plait.wire.messages import Empty, Ok
 
-MARKER_PREFIX = "restore-in-progress-"
-"""With a backup's id, names the topic that exists while that backup is being restored."""
 
-
-async def list_definitions(connection: Connection) -> list[Entry]:
-    return _decode(await connection.request(lambda: BackupDefinitions(0), Ok))
+async def list_definitions(connection: Connection) -> tuple[list[Entry], list[Omitted]]:
+    """Return the definitions, and the partitions that have no majority."""
+    response = await connection.request(lambda: BackupDefinitions(0), Ok)
+    return _decode(response), [Omitted(*each) for each in response.fields[0]]
 
 
 async def list_offsets(connection: Connection) -> AsyncIterator[Entry]:
@@ -37,7 +36,7 @@ async def restore_entry(connection: Connection, entry: Entry) -> None:
 def unfinished_restore(definitions: list[Entry]) -> str:
     """Return the id of the backup that a cluster is being restored from, or ""."""
     names = (each["name"] for each in definitions if each["type"] == "topic")
-    return next((name.removeprefix(MARKER_PREFIX) for name in names if name.startswith(MARKER_PREFIX)), "")
+    return next((name.removeprefix(MARKER_PREFIX) for name in names if is_restore_marker(name)), "")
 
 
 def _decode(response: Ok) -> list[Entry]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
@@ -12,11 +12,22 @@ from typing import TypeVar
 import trio
 
 from plait import Client
-from plait.cli.backup.directory import DEFINITIONS, MESSAGES, OFFSETS, Entry, Manifest, Section, read_items
-from plait.cli.backup.entries import MARKER_PREFIX, list_definitions, restore_entry, unfinished_restore
+from plait.cli.backup.directory import (
+    DEFINITIONS,
+    OFFSETS,
+    Entry,
+    Manifest,
+    Section,
+    abridged,
+    read_entries,
+    read_pages,
+)
+from plait.cli.backup.entries import list_definitions, restore_entry, unfinished_restore
+from plait.cli.backup.record_limit import RecordLimit, first_unmet
 from plait.cli.common.output import Progress
 from plait.client.partition_transfer import import_page
-from plait.wire.errors import BadRequest, InUse, NotFound
+from plait.wire.backup import MARKER_PREFIX
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, StaleGeneration
 from plait.wire.messages import Change, Delete, Described, Empty
 
 T = TypeVar("T")
@@ -25,13 +36,15 @@ PARTITIONS_IN_FLIGHT = 4
 SMALL_PARTITION_BYTES = 64 << 10
 """Up to this size, an import mostly waits for disk syncs, which concurrent imports share."""
 SMALL_PARTITIONS_IN_FLIGHT = 32
-NAMES_SHOWN = 5
 
 
 class Restore:
-    def __init__(self, directory: Path, manifest: Manifest, *, allow_anonymous: bool) -> None:
+    def __init__(
+        self, directory: Path, manifest: Manifest, needed: list[RecordLimit], *, allow_anonymous: bool
+    ) -> None:
         self._directory = directory
         self._manifest = manifest
+        self._needed = needed
         self._allow_anonymous = allow_anonymous
         self.has_written = False
         self.resumed = False
@@ -41,11 +54,12 @@ class Restore:
     async def run(self, client: Client) -> None:
         """Raises InUse or BadRequest before it writes anything, or any PlaitError afterwards."""
         connection = self._connection = client._connection
-        existing = await list_definitions(connection)
+        existing, _ = await list_definitions(connection)
         self._check_target(existing, client.user)
+        self._check_limits()
         own = {(each["type"], each["name"]) for each in existing if each["type"] in ("user", "setting")}
         early, late, topics = [], [], {}
-        for entry in self._entries(DEFINITIONS):
+        for entry in read_entries(self._directory, DEFINITIONS):
             if (entry["type"], entry.get("name")) in own:
                 self.kept += [] if entry in existing else [entry]
             elif _is_late(entry):
@@ -61,8 +75,7 @@ class Restore:
         await restore_entry(connection, {"type": "topic", "name": marker, "settings": {}, "id": 0})
         await self._restore_entries("definitions", early, len(early))
         await self._restore_messages()
-        offsets = (each for each in self._entries(OFFSETS) if each["topic"] in topics)
-        await self._restore_entries("offsets", offsets, None)
+        await self._restore_entries("offsets", self._offsets(topics), None)
         for name, expires_ms in topics.items():
             if expires_ms is not None:
                 await connection.request(partial(Change, 0, name, {"expires_ms": expires_ms}), Described)
@@ -80,9 +93,8 @@ class Restore:
             self.resumed = True
             return
         if found := [f"{each['type']} {each['name']!r}" for each in existing if _is_content(each, user)]:
-            more = f" and {len(found) - NAMES_SHOWN:,} more" if len(found) > NAMES_SHOWN else ""
             raise InUse(
-                f"the cluster is not empty: it has {', '.join(found[:NAMES_SHOWN])}{more}; nothing was written: "
+                f"the cluster is not empty: it has {abridged(found)}; nothing was written: "
                 "restore into a new cluster, before clients connect to it"
             )
         requires_login = any(each["type"] == "authentication" for each in existing)
@@ -92,13 +104,31 @@ class Restore:
                 "written: start it with --admin-password-file, or pass --allow-anonymous"
             )
 
-    def _entries(self, name: str) -> Iterator[Entry]:
-        with (self._directory / name).open("rb") as file:
-            yield from read_items(file)
+    def _check_limits(self) -> None:
+        assert self._connection.welcome is not None, "a request has been answered"
+        limits = self._connection.welcome.limits
+        if unmet := first_unmet(self._needed, limits):
+            raise BadRequest(
+                f"{unmet.cause}, and the cluster's record limit is {limits['max_record_bytes']:,} bytes; "
+                f"nothing was written: restart every node with {unmet.flag}"
+            )
+
+    def _offsets(self, topics: Container[str]) -> Iterator[Entry]:
+        # An omitted partition starts again at offset 0, so its old offsets would skip new records.
+        omitted = {(each.name, each.partition) for each in self._manifest.omitted}
+        for entry in read_entries(self._directory, OFFSETS):
+            rows = [row for row in entry["offsets"] if (entry["topic"], row[0]) not in omitted]
+            if rows and entry["topic"] in topics:
+                yield entry | {"offsets": rows}
 
     async def _restore_entries(self, label: str, entries: Iterable[Entry], total: int | None) -> None:
         async def restore(entry: Entry) -> None:
-            await restore_entry(self._connection, entry)
+            try:
+                await restore_entry(self._connection, entry)
+            except PlaitError as error:
+                if not (advice := _advice(entry, error)):
+                    raise
+                raise InUse(advice) from error
             progress.advance(1)
 
         with Progress(label, total) as progress:
@@ -108,13 +138,13 @@ class Restore:
 
     async def _restore_messages(self) -> None:
         async def hold(section: Section) -> None:
-            page = next(self._pages(section))
+            page = next(read_pages(self._directory, section))
             await import_page(self._connection, section.name, section.partition, page, hold=True)
             progress.advance(1)
 
         async def load(section: Section) -> None:
             left_bytes = section.size_bytes
-            for page in self._pages(section):
+            for page in read_pages(self._directory, section):
                 if await import_page(self._connection, section.name, section.partition, page):
                     progress.advance(left_bytes)
                     return
@@ -129,17 +159,24 @@ class Restore:
         with Progress("messages", sum(each.size_bytes for each in sections), "bytes") as progress:
             await _for_each_section(sections, load)
 
-    def _pages(self, section: Section) -> Iterator[bytes]:
-        with (self._directory / MESSAGES).open("rb") as file:
-            file.seek(section.start_bytes)
-            yield from read_items(file, section.start_bytes + section.size_bytes)
-
 
 def _is_content(entry: Entry, user: str) -> bool:
     """Return whether an entry makes a cluster non-empty. Settings and the administrator do not."""
     if entry["type"] == "user":
         return entry["name"] not in ("admin", user)
     return entry["type"] in ("queue", "topic", "exchange", "namespace", "string")
+
+
+def _advice(entry: Entry, error: PlaitError) -> str:
+    """Explain a refusal that a client caused by connecting early. Return "" for any other."""
+    if entry["type"] == "offsets" and isinstance(error, StaleGeneration):
+        return f"group {entry['group']!r} has active consumers; stop them, and run the restore again"
+    if isinstance(error, AlreadyExists) and "name" in entry:
+        return (
+            f"a client created {entry['type']} {entry['name']!r} with other settings than the backup's; "
+            "stop that client, delete what it created, and run the restore again"
+        )
+    return ""
 
 
 def _is_late(entry: Entry) -> bool:

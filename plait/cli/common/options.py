@@ -53,6 +53,14 @@ class Options:
     json: Annotated[bool, Parameter(negative="", show_default=False, help="Print JSON.")] = False
 
 
+@Parameter(name="*", group=GLOBAL_GROUP)
+@dataclass(frozen=True)
+class ClusterOptions(Options):
+    """Options of a command that covers all namespaces. --namespace is hidden, and parsed only to be refused."""
+
+    namespace: Annotated[str, Parameter(env_var="PLAIT_NAMESPACE", show=False)] = ""
+
+
 def parse_iso_time(text: str) -> datetime:
     """Parse an ISO 8601 time, UTC by default. Raises ValueError."""
     parsed = datetime.fromisoformat(text)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
@@ -18,7 +18,9 @@ from plait.config.escaping import escape
 CLIENT_NAME = "plait command line"
 
 
-def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> int:
+def with_client(
+    options: Options, work: Callable[[Client], Awaitable[None]], stop_signals: Sequence[int] = (signal.SIGINT,)
+) -> int:
     """Connect, run `work` and return the exit code. An error is printed as one line on stderr."""
 
     reached = False
@@ -31,10 +33,10 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
 
     async def run_with_timeout() -> None:
         if options.timeout is None:
-            await _interruptible(connected)
+            await _interruptible(connected, stop_signals)
         else:
             with trio.fail_after(options.timeout):
-                await _interruptible(connected)
+                await _interruptible(connected, stop_signals)
 
     try:
         trio.run(run_with_timeout)
@@ -50,22 +52,22 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
     return exit_codes.DONE
 
 
-async def _interruptible(work: Callable[[], Awaitable[None]]) -> None:
-    """Run `work`; on Ctrl-C, cancel it and raise KeyboardInterrupt.
+async def _interruptible(work: Callable[[], Awaitable[None]], stop_signals: Sequence[int]) -> None:
+    """Run `work`; on a stop signal, cancel it and raise KeyboardInterrupt.
 
     Python's default handler raises at an arbitrary point, and the exception is lost if that point is a callback.
     """
     interrupted = False
-    with trio.open_signal_receiver(signal.SIGINT) as signals:
+    with trio.open_signal_receiver(*stop_signals) as signals:
         async with trio.open_nursery() as nursery:
 
-            async def wait_for_sigint() -> None:
+            async def wait_for_signal() -> None:
                 nonlocal interrupted
                 await signals.__anext__()
                 interrupted = True
                 nursery.cancel_scope.cancel()
 
-            nursery.start_soon(wait_for_sigint)
+            nursery.start_soon(wait_for_signal)
             await work()
             nursery.cancel_scope.cancel()
     if interrupted:

@@ -85,7 +85,7 @@ def test_restore_keeps_the_administrators_password(tmp_path, cli):
         cli("backup", tmp_path / "copy", server=admin)
         for path in (tmp_path / "copy", *(tmp_path / "copy").iterdir()):
             assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0
-        assert "not an empty directory" in cli("backup", tmp_path / "copy", server=admin, code=1)
+        assert "already holds a backup" in cli("backup", tmp_path / "copy", server=admin, code=1)
         counts = [json.loads(cli("restore", "--check", "--json", each)) for each in (FIXTURE, tmp_path / "copy")]
         assert counts[0]["counts"] == counts[1]["counts"]
 

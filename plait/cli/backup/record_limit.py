@@ -1,0 +1,50 @@
+"""The `--max-record-bytes` that a cluster needs to accept a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from plait.cli.backup.directory import DEFINITIONS, Manifest, read_entries, read_pages
+from plait.wire.checks import MAX_BATCH_BYTES, MAX_RECORD_BYTES
+
+PAGE_OVERHEAD_BYTES = 63 << 10
+"""How far a page may exceed a broker's batch limit and still fit in a frame with its request."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordLimit:
+    size_bytes: int
+    broker_limit: str
+    """The limit in the broker's WELCOME that must reach `size_bytes`."""
+    cause: str
+
+    @property
+    def flag(self) -> str:
+        return f"--max-record-bytes {-(-self.size_bytes >> 20)}MiB"
+
+    def is_met(self, limits: Mapping[str, Any]) -> bool:
+        return bool(self.size_bytes <= limits[self.broker_limit])
+
+
+def needed_limits(directory: Path, manifest: Manifest) -> list[RecordLimit]:
+    """Return the limits that the backup needs, largest first."""
+    needed = []
+    for entry in read_entries(directory, DEFINITIONS):
+        if (size_bytes := entry.get("settings", {}).get("max_record_bytes") or 0) > 0:
+            cause = f"{entry['type']} {entry['name']!r} has max_record_bytes={size_bytes:,}"
+            needed.append(RecordLimit(size_bytes, "max_record_bytes", cause))
+    for section in manifest.partitions:
+        if section.size_bytes > MAX_BATCH_BYTES:
+            size_bytes = max(map(len, read_pages(directory, section)))
+            cause = f"{section.name!r} holds a message or batch of {size_bytes / (1 << 20):.1f} MiB"
+            needed.append(RecordLimit(size_bytes - PAGE_OVERHEAD_BYTES, "max_batch_bytes", cause))
+    return sorted(needed, key=lambda each: -each.size_bytes)
+
+
+def first_unmet(needed: list[RecordLimit], limits: Mapping[str, Any] | None = None) -> RecordLimit | None:
+    """Return the largest need that a broker's limits do not meet. The default is a broker without gateways."""
+    limits = limits or {"max_record_bytes": MAX_RECORD_BYTES, "max_batch_bytes": MAX_BATCH_BYTES}
+    return next((each for each in needed if not each.is_met(limits)), None)
