@@ -74,13 +74,13 @@ from node.rpc.transactions import TransactionMarkerRpc
 from node.state.forward_dedup import incarnation_of
 from plait.wire.addresses import join_address
 from plait.wire.batch import BatchLimits
-from plait.wire.errors import BadRequest, StorageDamaged, Unavailable
+from plait.wire.errors import AlreadyExists, BadRequest, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
 from replication.peers.auth import ClusterKey
 from replication.peers.incarnations import TOKEN_BITS, Incarnation
 from replication.peers.join import Join
 from replication.peers.peers import Peers
-from replication.peers.protocol import Identity
+from replication.peers.protocol import CLUSTER_REPLACED, Identity
 from replication.peers.settings import PeerSettings
 from replication.raft.membership import Membership
 from replication.raft.settings import RaftSettings
@@ -146,6 +146,8 @@ class Node:
         self._peer = settings.peer or (settings.initial or {}).get(settings.node_id)
         self.removed = trio.Event()
         """Set when the cluster removes this node. The caller must then shut the node down."""
+        self.replaced = ""
+        """Set with `removed` if `plait recover` replaced the cluster: the message for the operator."""
 
     @classmethod
     async def open(
@@ -300,8 +302,8 @@ class Node:
         if identity.founders and sorted(identity.founders) != sorted(initial):
             raise BadRequest(
                 f"this node's cluster was bootstrapped by the nodes {sorted(identity.founders)}, not "
-                f"{sorted(initial)}; pass the original --initial, omit it (as needed after `plait recover`), "
-                "or use another directory"
+                f"{sorted(initial)}; omit --initial, which is only needed for the first start and no longer "
+                "applies after `plait recover`, or use another directory"
             )
 
     async def _connect_peers(self) -> None:
@@ -313,7 +315,8 @@ class Node:
         peers = self.peers = Peers(environment, self.host, own, settings.peers, self._key)
         peers.incarnations = {node: contact.incarnation for node, contact in identity.contacts.items()}
         peers.save_incarnation = self._identity.record_contact
-        peers.on_stale_disk = peers.on_removed = self._abort_startup
+        peers.on_stale_disk = self._abort_startup
+        peers.on_removed = partial(self._abort_startup, error=AlreadyExists)
         peers.members_only = True
         self._peer_addresses = PeerAddresses(peers, self._identity, environment.tasks)
         nodes = sorted(settings.initial or identity.founders or [identity.node_id])
@@ -353,17 +356,18 @@ class Node:
         except OSError as error:
             raise StorageFailed(f"cannot start: the node identity file cannot be written: {error}") from error
 
-    def _abort_startup(self, reason: str) -> None:
+    def _abort_startup(self, reason: str, error: type[PlaitError] = StorageDamaged) -> None:
         """Abort startup because a peer reports that this data directory is stale or that the node was removed."""
 
         async def end() -> None:
-            raise StorageDamaged(f"{reason} [reported by another node]")
+            raise error(f"{reason} [reported by another node]")
 
         self._environment.tasks.spawn("outlived", end)
 
     def _on_removed(self, reason: str) -> None:
         if not self.removed.is_set():
             self._logger.info("removed from the cluster", why=reason)
+            self.replaced = reason if reason.startswith(CLUSTER_REPLACED) else ""
             self.removed.set()
 
     # assembly
@@ -426,6 +430,7 @@ class Node:
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
         )
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
+        self._announcements.is_starting = lambda: self.health.opening_listeners
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed)
         self._leader_balancer = LeaderBalancer(
             host,

@@ -54,22 +54,32 @@ Progress = Callable[[int], AbstractContextManager[Callable[[int], None]]]
 
 
 def recover(
-    data: Path, merged: Sequence[Path], dry_run: bool, confirm: Callable[[Report], bool], progress: Progress
+    data: Path,
+    merged: Sequence[Path],
+    dry_run: bool,
+    confirm: Callable[[Report], bool],
+    progress: Progress,
+    *,
+    check_peers: bool,
 ) -> Outcome:
     """Plan a recovery, pass the plan to `confirm`, and carry it out if that agrees. Raises RecoveryFailed."""
     use_server_packages()
     from replication.machine.interface import NewerVersion
     from replication.storage.damage import StorageFailed
 
+    folders = [data, *merged]
+    for number, folder in enumerate(folders):
+        if folder.resolve() in (each.resolve() for each in folders[:number]):
+            raise RecoveryFailed(f"{folder} was given twice; --merge takes the directories of other survivors")
     try:
         with ExitStack() as locks:
-            disk, *_ = [_lock(folder, locks) for folder in (data, *merged)]
+            disk, *_ = [_lock(folder, locks) for folder in folders]
             if (archive := _interrupted(data)) is not None:
                 if dry_run:
                     raise RecoveryFailed(f"a recovery of {data} was interrupted; finish it without --dry-run")
                 _exchange(disk, archive)
                 return Outcome(archive=data / archive)
-            return trio.run(_recover, disk, [data, *merged], dry_run, confirm, progress)
+            return trio.run(_recover, disk, folders, dry_run, confirm, progress, check_peers)
     except (OSError, PlaitError, StorageFailed, NewerVersion, BaseExceptionGroup) as error:
         cause = next(exit_codes.leaf_exceptions(error))
         if isinstance(cause, OSError | PlaitError | StorageFailed | NewerVersion):
@@ -88,13 +98,18 @@ def _lock(folder: Path, locks: ExitStack) -> RealDisk:
     try:
         disk.lock(LOCK)
     except BlockingIOError:
-        raise RecoveryFailed(f"{folder} is in use or was given twice; stop its broker first") from None
+        raise RecoveryFailed(f"{folder} is in use; stop its broker first") from None
     locks.callback(disk.unlock, LOCK)
     return disk
 
 
 async def _recover(
-    disk: RealDisk, folders: Sequence[Path], dry_run: bool, confirm: Callable[[Report], bool], progress: Progress
+    disk: RealDisk,
+    folders: Sequence[Path],
+    dry_run: bool,
+    confirm: Callable[[Report], bool],
+    progress: Progress,
+    check_peers: bool,
 ) -> Outcome:
     from node.recovery.rebuild import Recovery, Survivor
     from replication.runtime.real import real_environment
@@ -106,7 +121,10 @@ async def _recover(
         recovery = Recovery(survivors)
         report = await recovery.plan(environments[0])
         outcome = Outcome(report, needed=bool(report.removed_nodes or report.damage or report.warnings))
+        if outcome.needed and check_peers:
+            report.running_nodes = await recovery.running_nodes(environments[0])
         if outcome.needed and not dry_run:
+            _check_stopped(report.running_nodes)
             _check_writable(disk, report.size_bytes + SPARE_BYTES)
         if outcome.needed and confirm(report) and not dry_run:
             shutil.rmtree(data / STAGING, ignore_errors=True)
@@ -123,6 +141,15 @@ async def _recover(
             await survivor.store.close()
         nursery.cancel_scope.cancel()
     return outcome
+
+
+def _check_stopped(running_nodes: Sequence[str]) -> None:
+    if running_nodes:
+        raise RecoveryFailed(
+            f"{'; '.join(running_nodes)}. Nothing was changed, because running members may hold newer writes. "
+            "If a majority can run, start or replace this node instead. Otherwise stop them, and add their "
+            "directories with --merge. If they are not members of this cluster, pass --skip-peer-check"
+        )
 
 
 def _check_writable(disk: RealDisk, needed_bytes: int) -> None:

@@ -325,9 +325,11 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from plait.config import logging
     from plait.serve_console import http_hosts, http_routes
     from plait.serve_tls import BrokerTls
+    from plait.wire.errors import AlreadyExists
     from replication.runtime.real import real_environment
 
     health = Health()
+    health.opening_listeners = True
     _remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
@@ -389,6 +391,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 gateways.append(redis)
                 metrics.sources.append(redis.put_metrics)
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
+            health.opening_listeners = False
             for each in gateways:
                 each.siblings = gateways
                 node.broker.overview.listeners.append(each.list_connections)
@@ -413,6 +416,8 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                     stopping.start_soon(each.stop)
             await node.close()
             nursery.cancel_scope.cancel()
+    if node is not None and node.replaced:
+        raise AlreadyExists(node.replaced)
 
 
 async def _listen(gateway: Listener, plan: StartupPlan) -> str:

@@ -60,6 +60,10 @@ class Announcements(Actor):
         self._leaders = LeaderTable()
         self._outboxes: dict[int, _Outbox] = {}
         self._missing: dict[str, MissingListener] = {}  # by this node's listener
+        self.is_starting: Callable[[], bool] = lambda: False
+        """Returns whether this node has yet to open its listeners."""
+        self._was_starting = False
+        self._starting: dict[int, bool] = {}  # by node, as last announced
         peers.serve(CHANNEL, self._on_announcement)
         peers.on_node.append(self._node_changed)
 
@@ -111,6 +115,11 @@ class Announcements(Actor):
         if self._catalogue.features < ACCOUNTING_FEATURE:
             self._schedule(TIMEOUT_MS)
             return
+        if self._was_starting != self.is_starting():
+            self._was_starting = self.is_starting()
+            self._outboxes.clear()
+        if self._was_starting:
+            self._schedule(RETRY_MS)
         for node in self._peers.nodes_up():
             outbox = self._outboxes.get(node)
             if outbox is None:
@@ -124,10 +133,16 @@ class Announcements(Actor):
             names = [
                 f"{node.node_id} ({node.name})"
                 for node in self._catalogue.nodes()
-                if self.is_up(node.node_id) and not self.address(node.node_id, listener)
+                if self._has_started(node.node_id) and not self.address(node.node_id, listener)
             ]
             if wait_ms := missing.update(names, now_ms):
                 self._schedule(wait_ms)
+
+    def _has_started(self, node: int) -> bool:
+        """Return whether a node is up and past opening its listeners. Early versions announce nothing."""
+        if node in self._current:
+            return self.is_up(node) and not self._starting.get(node)
+        return self.is_up(node) and self._catalogue.features < ACCOUNTING_FEATURE
 
     def _send(self, node: int, outbox: _Outbox) -> None:
         groups = list(islice(outbox.groups, LEADERSHIPS_MAX))
@@ -136,7 +151,7 @@ class Announcements(Actor):
         outbox.due, outbox.in_flight = bool(outbox.groups), True
         addresses = [[name, *address] for name, address in self._addresses[self.node_id].items()]
         leaderships = [[group, self._led[group]] for group in groups if group in self._led]
-        head = [addresses, leaderships, node not in self._current]
+        head = [addresses, leaderships, node not in self._current, self._was_starting]
         self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
 
     def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:
@@ -149,7 +164,8 @@ class Announcements(Actor):
 
     def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
-            case [list(addresses), list(leaderships), bool(wants_everything), *_]:
+            case [list(addresses), list(leaderships), bool(wants_everything), *rest]:
+                self._starting[node] = rest[:1] == [True]
                 self._addresses[node] = {name: (host, port) for name, host, port in addresses}
                 self._current.add(node)
                 for group, term in leaderships:

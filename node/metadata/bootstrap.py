@@ -98,11 +98,12 @@ def _check_founders(identity: NodeIdentity, node: int, founders: dict[int, int],
         raise BadRequest(
             f"node {node} belongs to a cluster of the nodes {sorted(founders)}, but this node is "
             f"configured with {list(nodes)}; give all nodes the same list, and start nodes from a former "
-            "cluster with an empty data directory"
+            "cluster with another --data directory"
         )
     if founders[identity.node_id] != identity.disk:
         raise AlreadyExists(
             f"node {node} knows node {identity.node_id} with another data directory, whose votes and "
-            "messages are missing from this one; restore that directory or, if you need none of the "
+            "messages are missing from this one; restore that directory or, if it is lost, run "
+            f"`plait node drain {identity.node_id}` and start this node again. If you need none of the "
             "cluster's data, empty the data directories of all nodes"
         )

@@ -106,7 +106,8 @@ class JoinHandler:
             raise Refusal(
                 "cluster",
                 f"the node's data directory belongs to another cluster ({join.cluster!r}, not "
-                f"{self._cluster!r}): join that cluster, or start the node with an empty data directory",
+                f"{self._cluster!r}): join that cluster, or start the node with another --data directory. "
+                "Keep this one: after `plait recover`, it may hold the only copy of newer writes",
             )
         if join.cluster:
             if catalogue.node_was_removed(join.node):

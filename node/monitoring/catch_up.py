@@ -1,7 +1,8 @@
 """Keeps a starting node unready until its replicas have caught up, so that a rolling update waits for them.
 
-The node asks the leaders for the commit index of each group in which it lags. It has caught up once it reaches all
-of them within CAUGHT_UP_MS of asking. The check then ends, so later lag takes no node out of service.
+The node asks the leaders for the commit index of each group in which it lags. A round ends when it has reached all
+of them. It has caught up after a round of at most CAUGHT_UP_MS, or after ROUNDS_MAX rounds, since a busy cluster
+may never allow a fast one. The check then ends, so later lag takes no node out of service.
 """
 
 from __future__ import annotations
@@ -27,8 +28,10 @@ CHANNEL = "catch-up"
 POLL_MS = 100
 ELECTION_WAIT_MS = 30_000
 """How long after startup a group without a leader keeps the node unready."""
+ROUNDS_MAX = 3
+ASK_MS = 10_000
 TARGETS_MAX = 1_000
-"""Maximum groups in one response. A node that lags in more of them asks again."""
+"""Maximum groups in one response. A node that lags in more of them asks for the rest."""
 NS_PER_MS = 1_000_000
 
 
@@ -38,6 +41,7 @@ class CatchUp:
         self._health = health
         self._peers = peers
         self._groups = groups
+        self._rounds = 0
         if peers.nodes_known():
             health.catching_up = "this node is checking whether its replicas have caught up"
         peers.serve(CHANNEL, self._serve)
@@ -55,7 +59,6 @@ class CatchUp:
         if await_elections and 0 in leaders:
             return "some replicas on this node have no leader yet"
         targets: dict[int, int] = {}
-        complete = True
         for node in sorted(leaders - {0, self._groups.node_id}):
             try:
                 found = await self._ask(node)
@@ -64,14 +67,13 @@ class CatchUp:
             if found is None:
                 return f"replicas on this node are catching up with node {node}"
             targets |= found
-            complete &= len(found) < TARGETS_MAX
         deadline_ns = self._clock.monotonic_ns() + CAUGHT_UP_MS * NS_PER_MS
         while behind := sum(self._is_behind(group, index) for group, index in targets.items()):
             self._health.catching_up = f"replicas on this node are catching up: {behind} left"
-            if self._clock.monotonic_ns() >= deadline_ns:
-                return self._health.catching_up
             await self._pause()
-        return "" if complete else self._health.catching_up
+        self._rounds += 1
+        is_fast = not targets or self._clock.monotonic_ns() <= deadline_ns
+        return "" if is_fast or self._rounds >= ROUNDS_MAX else self._health.catching_up
 
     async def _leaders(self) -> set[int]:
         """Return the nodes that lead the groups in which this node votes, with 0 for a pending election."""
@@ -100,21 +102,29 @@ class CatchUp:
 
         Raises PlaitError.
         """
+        targets: dict[int, int] = {}
         try:
-            return dict((await self._peers.call(node, CHANNEL, [], timeout_ms=STATUS_MS).wait())[0])
+            while True:
+                page, _ = await self._peers.call(
+                    node, CHANNEL, [max(targets, default=-1)], timeout_ms=ASK_MS
+                ).wait()
+                targets.update(page)
+                if len(page) < TARGETS_MAX:
+                    return targets
         except PlaitError:  # an older version has only its status
             (status,), _ = await self._peers.call(node, STATUS_CHANNEL, ["facts"], timeout_ms=STATUS_MS).wait()
             return None if any(each["node"] == self._groups.node_id for each in status["lagging"]) else {}
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        after = head[0] if head else -1
         targets = [
             [group.group, core.commit]
             for group in self._groups.opened.values()
-            if (core := group.core) is not None and core.role is Role.LEADER
+            if group.group > after and (core := group.core) is not None and core.role is Role.LEADER
             for each in core.progress.values()
             if each.node == node and each.match < core.commit and core.membership.is_voter(each.replica)
         ]
-        return resolved((targets[:TARGETS_MAX], []))
+        return resolved((sorted(targets)[:TARGETS_MAX], []))
 
     async def _pause(self) -> None:
         await self._clock.sleep_until(self._clock.monotonic_ns() + POLL_MS * NS_PER_MS)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
 from cluster.catalogue.topics import Topic
@@ -19,6 +20,7 @@ from node.coordinator.group_coordinator import CoordinatorState
 from node.groups.registry import split_log_id
 from node.metadata.identity import DISK_BITS, NodeIdentity, has_identity, read_identity, write_identity
 from node.recovery import repair
+from node.recovery.old_members import find_running
 from node.recovery.replay import (
     ReplayedPartition,
     SurvivingLog,
@@ -37,6 +39,7 @@ from replication.raft.membership import Membership
 from replication.runtime.environment import Environment
 from replication.storage.damage import INDEX_UNKNOWN
 from replication.storage.flush import is_needed
+from replication.storage.log import GroupLog
 from replication.storage.salvage import SalvagedStore
 from replication.storage.store_writer import StoreWriter
 
@@ -46,7 +49,7 @@ SKIPPED_GROUPS = 10_000
 """Raft group ids left unused, in case the lost nodes allocated them."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Survivor:
     store: SalvagedStore
     identity: NodeIdentity | None
@@ -60,6 +63,18 @@ class Survivor:
         if identity is None:
             store.problems["node.a and node.b are missing or damaged"] = None
         return cls(store, identity)
+
+    def has_end_of(self, group: int) -> bool:
+        """Return whether the group's log is known to end with the last entry that this node synced."""
+        logs = self._logs_by_group.get(group, [])
+        return bool(logs) and not self.store.may_lack_end and all(log.damage_kind != "lost" for log in logs)
+
+    @cached_property
+    def _logs_by_group(self) -> dict[int, list[GroupLog]]:
+        logs: dict[int, list[GroupLog]] = {}
+        for log in self.store.logs.values():
+            logs.setdefault(split_log_id(log.group)[0], []).append(log)
+        return logs
 
 
 class Recovery:
@@ -87,6 +102,7 @@ class Recovery:
         self._partitions: dict[int, ReplayedPartition] = {}
         self._coordinators: dict[int, CoordinatorState] = {}
         self._warnings: list[str] = []
+        self._old_members: set[tuple[int, str]] = set()
 
     async def plan(self, environment: Environment) -> Report:
         """Replay and repair every group. Raises OSError, or NewerVersion."""
@@ -96,10 +112,14 @@ class Recovery:
         node_id = old.node_id if old else catalogue.nodes()[0].node_id
         await self._replay_groups()
         orphans = await self._replay_orphans()
-        unconfirmed = {group for group in self._partitions if self._may_lag(group, node_id)}
+        unconfirmed = {group for group in self._partitions if self._may_lag(group)}
         removed = [node.node_id for node in catalogue.nodes() if node.node_id != node_id]
+        self._warn_of_lag()
         if removed:
-            self._warn_of_lag(node_id)
+            self._warn_if_out_of_service(node_id)
+        addresses = {(node.node_id, node.peer) for node in catalogue.nodes()}
+        addresses.update(*(each.identity.addresses.items() for each in self._survivors if each.identity))
+        self._old_members = {(node, address) for node, address in addresses if address and node != node_id}
 
         partitions = [*self._partitions.values(), *orphans.values()]
         repair.end_transactions(partitions, self._coordinators.values())
@@ -114,7 +134,7 @@ class Recovery:
             )
         version = max((repair.newest_catalogue_version(each.state) for each in partitions), default=0)
         self._fork(node_id, environment.random.getrandbits(DISK_BITS) | 1, version)
-        self._adopt(orphans)
+        unconfirmed.update(self._adopt(orphans))  # their replicas are unknown
         return Report(
             node_id,
             catalogue.cluster_id,
@@ -125,6 +145,11 @@ class Recovery:
             rewound,
             sum(each.size_bytes for each in self._partitions.values()),
         )
+
+    async def running_nodes(self, environment: Environment) -> list[str]:
+        """Ask the stored peer addresses which old members are running. Call this after `plan`."""
+        old = self._survivors[0].identity
+        return await find_running(environment.network, old.cluster if old else "", self._old_members)
 
     async def write(self, environment: Environment, on_copied: Callable[[int], None]) -> None:
         """Write the planned cluster to an empty directory. `on_copied` gets byte counts. Raises OSError."""
@@ -196,20 +221,30 @@ class Recovery:
             if catalogue.assignment(group) is None and not catalogue.group_is_deleted(group)
         }
 
-    def _may_lag(self, group: int, node_id: int) -> bool:
-        """Return whether the group's other voters could have committed entries that no survivor has."""
+    def _may_lag(self, group: int) -> bool:
+        """Return whether the group could have committed entries after the last one that a survivor has."""
         assignment = self._catalogue.assignment(group)
         assert assignment is not None, "the group is in the catalogue"
-        survivors = {node_id, *(each.identity.node_id for each in self._survivors if each.identity)}
+        nodes = [node.node_id for node in self._catalogue.nodes()]
+        only_node = nodes[0] if len(nodes) == 1 else 0
+        survivors = {
+            each.identity.node_id if each.identity else only_node
+            for each in self._survivors
+            if each.has_end_of(group)
+        }
         lost_voters = sum(node not in survivors for node in assignment.voters.values())
         return not assignment.settled or 2 * lost_voters > len(assignment.voters)
 
-    def _warn_of_lag(self, node_id: int) -> None:
-        if self._may_lag(METADATA_GROUP, node_id):
+    def _warn_of_lag(self) -> None:
+        if self._may_lag(METADATA_GROUP):
             self._warnings.append(
-                "Queues, topics, users and settings that were changed after the survivor last heard from the "
-                "cluster return to their earlier state."
+                "Queues, topics, users and settings may return to an earlier state. "
+                "Queues and topics created since then are not listed, and are lost with ALL their messages."
             )
+        if any(map(self._may_lag, self._coordinators)):
+            self._warnings.append("Consumer groups may resume from older offsets.")
+
+    def _warn_if_out_of_service(self, node_id: int) -> None:
         node = self._catalogue.node(node_id)
         if node is None or node.dead or node.state != "active":
             self._warnings.append(
@@ -226,8 +261,9 @@ class Recovery:
         self._identity = replace(identity, cluster=name[:CLUSTER_ID_LENGTH_MAX])
         catalogue.fork(identity.cluster_id, replace(node, disk=disk), version, SKIPPED_GROUPS)
 
-    def _adopt(self, orphans: dict[int, ReplayedPartition]) -> None:
-        """Create a queue or topic for each partition that has messages but no name."""
+    def _adopt(self, orphans: dict[int, ReplayedPartition]) -> list[int]:
+        """Create a queue or topic for each partition that has messages but no name. Return the new groups."""
+        adopted: dict[int, str] = {}
         for group, partition in orphans.items():
             if not (partition.state.backlog_records() or partition.lost_records):
                 continue
@@ -240,7 +276,13 @@ class Recovery:
             topic = self._catalogue.topic(name)
             assert topic is not None, "the topic was just created"
             self._partitions[topic.groups[0]] = partition
-            self._warnings.append(f"A partition that is missing from the catalogue becomes the {kind} {name}.")
+            adopted[topic.groups[0]] = name
+        if adopted:
+            self._warnings.append(
+                f"Partitions that are missing from the catalogue get new names: {', '.join(adopted.values())}. "
+                "A queue without a snapshot returns as a topic, which includes its acknowledged messages."
+            )
+        return list(adopted)
 
     def _apply(self, command: Command) -> None:
         result = self._catalogue.apply_command(self._catalogue.applied_index + 1, encode_command(command))

@@ -17,7 +17,7 @@ class TopicReport:
     missing_partitions: list[int] = field(default_factory=list)
     """Partitions without a surviving replica. They start empty."""
     unconfirmed_partitions: list[int] = field(default_factory=list)
-    """Partitions for which the lost nodes could acknowledge writes on their own."""
+    """Partitions whose newest writes may be only on lost nodes or in lost files."""
     damaged_partitions: list[int] = field(default_factory=list)
     """Partitions that lost log entries, which may have been acks as well as messages."""
     unreadable_messages: int = 0
@@ -45,3 +45,5 @@ class Report:
     rewound_offsets: list[RewoundOffset]
     size_bytes: int
     """An upper estimate of the messages to copy."""
+    running_nodes: list[str] = field(default_factory=list)
+    """The old members that may still be running."""

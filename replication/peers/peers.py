@@ -304,7 +304,10 @@ class Peers:
         self.counters.handshakes_refused += 1
         if self.refusals.get(node) != refusal.message:
             self.refusals[node] = refusal.message
-            _logger.error("no link to node", node=node, code=refusal.code, why=refusal.message)
+            if refusal.code == "target":  # expected while a replacement has the old node's address
+                _logger.warning("no link to node", node=node, code=refusal.code, why=refusal.message)
+            else:
+                _logger.error("no link to node", node=node, code=refusal.code, why=refusal.message)
         if isinstance(refusal, RemoteRefusal) and refusal.authenticated:
             if refusal.code == STALE_DISK:
                 self.on_stale_disk(refusal.message)

@@ -54,6 +54,8 @@ NODE_REMOVED = "forgotten"
 """Refusal code for a node that was removed from the cluster."""
 RECOVERED_FROM = " from "
 """In the name of a cluster made by `plait recover`, precedes each of the clusters that it replaces."""
+CLUSTER_REPLACED = "this node's cluster was replaced with `plait recover`"
+"""Starts the message of a NODE_REMOVED refusal to an old member. Older versions stop only for that code."""
 
 HELLO = 1
 WELCOME = 2
@@ -296,11 +298,16 @@ def check_hello(hello: Hello, mine: Identity, seen: Incarnation) -> int:
     if hello.identity.cluster_id.partition(RECOVERED_FROM)[0] in mine.cluster_id.split(RECOVERED_FROM)[1:]:
         raise Refusal(
             NODE_REMOVED,
-            "this node's cluster was replaced with `plait recover`; start the node with an empty data directory "
-            "and --join, as a new node",
+            f"{CLUSTER_REPLACED}. Keep this data directory: it may hold the only copy of newer writes. If the "
+            "recovery was a mistake, stop the recovered node and restart it from its before-recovery-N directory. "
+            "Otherwise start this node with another --data directory and --join",
         )
     if hello.target != mine.node_id:
-        raise Refusal("target", f"you meant node {hello.target}, this is node {mine.node_id}: check the addresses")
+        raise Refusal(
+            "target",
+            f"you meant node {hello.target}, this is node {mine.node_id}: check the addresses, "
+            f"or finish a replacement with `plait node remove {hello.target}`",
+        )
     _check_identity(hello.identity, mine, seen)
     return min(hello.max_version, VERSION_MAX)
 
@@ -332,7 +339,8 @@ def check_incarnation(theirs: Identity, seen: Incarnation) -> None:
             STALE_DISK,
             f"this node's disk was rolled back or replaced: node {theirs.node_id} is at incarnation "
             f"{theirs.store_incarnation} and has no record of incarnation {seen.number}, which a peer has seen; "
-            "acknowledged writes may be missing, so restore the newer disk",
+            "acknowledged writes may be missing, so restore the newer disk or, if it is lost, run "
+            f"`plait node drain {theirs.node_id}` and start this node with a new data directory",
         )
 
 

@@ -22,7 +22,7 @@ from replication.storage.log_builder import (
     restore_parts,
     restore_row,
 )
-from replication.storage.recovery import LOST, LogFile, RecoveredFiles
+from replication.storage.recovery import LOST, UNDESCRIBED_SEGMENT, LogFile, RecoveredFiles
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import Part
 from replication.storage.segments import file_name as segment_name
@@ -121,9 +121,7 @@ class LogBuilder:
                 parts.setdefault(part.group, {})[part.key] = part
         for group, by_key in parts.items():
             if group not in self.deleted:
-                damage = Damage(
-                    segment_name(next(iter(by_key.values())).number), 0, "what goes with it is missing"
-                )
+                damage = Damage(segment_name(next(iter(by_key.values())).number), 0, UNDESCRIBED_SEGMENT)
                 restore_parts(self._log(group, damage), list(by_key.values()))
 
     # ---- the write-ahead log

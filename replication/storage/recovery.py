@@ -38,6 +38,7 @@ RELINK_SUFFIX = ".again"
 """Temporary suffix used while a file is renamed and renamed back, to force its name to disk."""
 SPARE_BYTES_KEPT = 1 << 20
 """Maximum unused bytes of a WAL file buffer that recovered payloads may keep in memory."""
+UNDESCRIBED_SEGMENT = "the file is present, but the snapshot that refers to it is lost"
 LOST = "synced records of the write-ahead log are damaged"
 
 
@@ -316,7 +317,7 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result
         if origin in unflushed:  # left by an interrupted flush; the WAL still has the data
             orphans.append(number)
         else:
-            result.lost.append((0, Damage(segment_name(number), 0, f"snapshot file {origin} is missing")))
+            result.lost.append((0, Damage(segment_name(number), 0, UNDESCRIBED_SEGMENT)))
     _relink(disk, SEGMENT_FOLDER, [segment_name(number) for number in _rewritten(segment_files)])
     for number in orphans:
         del segment_files.files[number]

@@ -11,6 +11,7 @@ from replication.runtime.environment import Disk, Environment, File
 from replication.storage import segments, wal
 from replication.storage.damage import DirectoryIncomplete
 from replication.storage.log import GroupLog
+from replication.storage.manifest import read_manifest
 from replication.storage.preflight import check_directory
 from replication.storage.rebuild import LogBuilder
 from replication.storage.recovery import DAMAGED_SUFFIX, RELINK_SUFFIX, RecoveredFiles, file_numbers, read_disk
@@ -58,6 +59,8 @@ class SalvagedStore:
         """Read the directory (blocking). Raises OSError, or StorageFailed for a newer format."""
         self.problems: dict[str, None] = {}
         """The damage found so far. Reading entries may find more."""
+        self.may_lack_end = False
+        """Whether the newest writes of any log may be lost without a trace."""
         self._disk = _UnchangedDisk(environment.disk)
         environment, settings = replace(environment, disk=self._disk), StorageSettings()
         recovered = self._read(environment)
@@ -77,8 +80,15 @@ class SalvagedStore:
         self.logs = builder.logs
         damages = [damage for log in self.logs.values() for damage in log.damages]
         damages += [damage for _, damage in recovered.lost_segments]
+        # Without its snapshot file, a WAL file that was flushed and deleted looks lost.
+        manifest = read_manifest(self._disk)
+        flushed = max([0, *self._snapshots.unreadable, *(manifest.snapshots if manifest else ())])
+        deleted = {
+            damage.file for number, damage in recovered.lost if number and damage.file <= wal.file_name(flushed)
+        }
         for damage in filter(None, [builder.unattributed_loss, *damages]):
-            self.problems[f"{damage.file}: {damage.reason}"] = None
+            if damage.file not in deleted:
+                self.problems[f"{damage.file}: {damage.reason}"] = None
 
     def _read(self, environment: Environment) -> RecoveredFiles:
         disk = self._disk
@@ -108,6 +118,7 @@ class SalvagedStore:
                 manifest = None
 
     def _note(self, error: DirectoryIncomplete) -> None:
+        self.may_lack_end = True  # any missing file ends the checks, including those of the WAL's end
         uncounted = ", so the newest writes are lost and cannot be counted" * error.file.startswith(wal.FOLDER)
         self.problems[f"{error.file} {error.problem}{uncounted}"] = None
 

@@ -16,7 +16,7 @@ def test_recovery_keeps_all_state_and_aborts_the_open_transaction(tmp_path):
     data = unpack_data(tmp_path) / "data"
     for name in ("node.a", "node.b"):
         (data / name).unlink()
-    report = json.loads(CURRENT.run("plait", "recover", "--data", data, "--yes", "--json"))
+    report = json.loads(CURRENT.run("plait", "recover", "--data", data, "--yes", "--json", "--skip-peer-check"))
     aborted = {each["name"] for each in report["topics"] if each["aborted_messages"]}
     assert aborted == {f"{namespace}.uncommitted" for namespace in NAMESPACES}
     with Broker(CURRENT.at(REOPENED_AT_S), tmp_path) as broker:

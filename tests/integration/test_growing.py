@@ -186,7 +186,7 @@ async def test_node_of_another_cluster_cannot_join(tmp_path: Path) -> None:
             error = error.exceptions[0]
         assert isinstance(error, BadRequest)
         assert "belongs to another cluster" in error.message
-        assert "empty data directory" in error.message
+        assert "Keep this one" in error.message
 
 
 async def test_partitions_are_added_and_replicas_changed(tmp_path: Path) -> None:

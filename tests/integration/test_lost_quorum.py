@@ -60,7 +60,7 @@ def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_
             assert (code, "is in use" in output) == (1, True)
             survivor.__exit__()
             code, output = recover(folder)
-            assert (code, "pass --yes" in output, "later writes" in output) == (2, True, True)
+            assert (code, "may lose messages; pass --yes" in output, "later writes" in output) == (2, True, True)
             code, output = recover(folder, "--dry-run", "--json")
             plan = json.loads(output)
             assert (plan["removed_nodes"], plan["old_files"]) == ([1, 3], None)

@@ -26,7 +26,15 @@ from tests.sampling import sampled
 
 
 async def run_recover(folder: Path, *merged: Path, dry_run: bool = False):
-    work = partial(recover, folder, merged, dry_run, lambda report: True, lambda size: nullcontext(lambda n: None))
+    work = partial(
+        recover,
+        folder,
+        merged,
+        dry_run,
+        lambda report: True,
+        lambda size: nullcontext(lambda n: None),
+        check_peers=False,
+    )
     return await trio.to_thread.run_sync(work)
 
 
@@ -63,6 +71,10 @@ async def take(consumer, number: int) -> list[bytes]:
 async def read(client, name: str) -> list[bytes]:
     async with (await client.topic(name)).read(from_="beginning", to_end=True) as reader:
         return [message.value async for message in reader]
+
+
+def newest(folder: Path, pattern: str) -> Path:
+    return max(folder.glob(pattern))
 
 
 def corrupt(folder: Path, text: bytes) -> None:
@@ -102,6 +114,8 @@ async def test_salvage_serves_what_it_reports_and_keeps_the_damaged_file(tmp_pat
                     values = inbox.values
                 assert values == [*(each for each in VALUES if each in values), b"new"], name
                 assert len(values) == topic.messages + 1 > 1, name
+                if topic.messages + topic.unreadable_messages < len(VALUES):
+                    assert topic.unconfirmed_partitions or topic.damaged_partitions, name
                 if not name.startswith("wal"):
                     assert topic.messages + topic.unreadable_messages == len(VALUES), name
         assert not (await run_recover(folder)).needed
@@ -137,6 +151,31 @@ async def test_corrupt_messages_are_counted_and_the_rest_keep_their_offsets(tmp_
             assert [(each.offset, each.value) async for each in reader] == [(0, b"first"), (2, b"last")]
         assert await take(events.subscribe("workers", shared=True), 2) == [b"first", b"last"]
         assert await take((await client.queue("later")).consume(), 2) == [b"first", b"last"]
+
+
+@pytest.mark.parametrize("fault", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["missing", "empty"])
+async def test_lost_end_of_the_wal_is_reported_for_every_queue_and_topic(tmp_path: Path, fault) -> None:
+    for names in (["jobs"], ["jobs", "newer"]):
+        async with serving(tmp_path) as (_, client):
+            for name in names:
+                await (await client.queue(name)).publish(b"acknowledged")
+    fault(newest(tmp_path, "wal/0*.wal"))
+    report = (await run_recover(tmp_path, dry_run=True)).report
+    assert [(each.name, each.messages, each.unconfirmed_partitions) for each in report.topics] == [
+        ("jobs", 1, [0])
+    ]
+    assert any("are not listed, and are lost" in line for line in report.warnings)
+
+
+async def test_missing_snapshot_is_the_only_file_reported_as_missing(tmp_path: Path) -> None:
+    async with serving(tmp_path) as (node, client):
+        for _ in range(3):
+            await (await client.topic("events")).publish(b"kept")
+            await node.store.log(0).snapshot_now()
+    lost = newest(tmp_path, "snapshots/*.snap")
+    lost.unlink()
+    damage = (await run_recover(tmp_path, dry_run=True)).report.damage
+    assert [line for line in damage if "is missing" in line] == [f"snapshots/{lost.name} is missing"]
 
 
 async def test_lost_creation_does_not_give_a_topic_the_messages_of_another(tmp_path: Path) -> None:
@@ -190,6 +229,8 @@ async def test_directory_in_use_foreign_or_without_data_is_refused(tmp_path: Pat
     async with running_node(tmp_path / "one", SETTINGS), running_node(tmp_path / "two", SETTINGS):
         with pytest.raises(RecoveryFailed, match="is in use"):
             await run_recover(tmp_path / "one")
+    with pytest.raises(RecoveryFailed, match="was given twice"):
+        await run_recover(tmp_path / "one", tmp_path / "two" / ".." / "one")
     with pytest.raises(RecoveryFailed, match="only directories of one cluster"):
         await run_recover(tmp_path / "one", tmp_path / "two")
     with pytest.raises(RecoveryFailed, match="not a Plait data directory"):

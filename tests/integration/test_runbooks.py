@@ -7,7 +7,10 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -185,6 +188,7 @@ def test_replacing_a_pod_that_lost_its_volume_needs_no_other_flags(machines):
         pod.start(*flags)
         assert pod.process.wait(TIMEOUT_S) != 0
         assert f"plait node drain {old}" in pod.log()
+        assert old != 1 or "plait node drain 1" in pod.log().splitlines()[-1]
 
         assert cli(second.native, "node", "drain", str(old)).returncode == 0
         pod.start(*flags)
@@ -249,3 +253,86 @@ def test_recovered_pod_and_empty_pods_can_share_one_join_list(machines):
         machine.start(initial.replace("--initial", "--join"))
     wait_until_replicated(survivor, sorted(machine.wait_ready() for machine in machines))
     assert stored(first) == VALUES
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("flags", [[], ["--cluster-secret=a-secret-for-the-runbook"]], ids=["open", "secret"])
+def test_recovery_beside_a_running_majority_is_refused_and_a_forced_one_can_be_undone(machines, flags):
+    initial = bootstrap(machines, *flags)
+    first, second, third = machines
+    third.kill()
+    publish(first)
+    data = third.folder / "data"
+    recover = partial(cli, first.native, "recover", f"--data={data}", "--yes")
+    refused = recover()
+    assert refused.returncode == 1
+    assert f"node 1 at {first.peer}" in refused.stderr
+    assert f"node 2 at {second.peer}" in refused.stderr
+    assert f"Not stopped: node 1 at {first.peer}" in recover("--dry-run").stdout
+    assert not (data / "before-recovery-1").exists()
+
+    assert recover("--skip-peer-check").returncode == 0
+    third.start(*flags)
+    for restart in (False, True):
+        for machine in (first, second):
+            if restart:
+                machine.start(*initial)
+            assert machine.process.wait(TIMEOUT_S) == 1
+            last = machine.log().splitlines()[-1]
+            assert "Keep this data directory" in last
+            assert "storage_damaged" not in last
+
+    third.kill()
+    shutil.move(data.rename(third.folder / "recovered") / "before-recovery-1", data)
+    for machine in machines:
+        machine.start(*initial)
+    third.wait_ready()
+    assert stored(third) == VALUES
+
+
+SLOW_LISTENER = """
+import trio
+from gateways.kafka.server import KafkaGateway
+start = KafkaGateway.start
+async def slow(gateway):
+    await trio.sleep(5)
+    return await start(gateway)
+KafkaGateway.start = slow
+"""
+
+
+@pytest.mark.verify
+def test_node_that_is_slow_to_open_its_kafka_listener_causes_no_warning(machines):
+    flags = bootstrap(machines, "--kafka=127.0.0.1:0")
+    first, _, restarted = machines
+    restarted.stop()
+    restarted.start(*flags, version=Version(ROOT, prelude=SLOW_LISTENER))
+    wait_until(lambda: restarted.log().count("kafka=") == 2, "the listener")
+    assert "announced no" not in first.log()
+
+
+@pytest.mark.verify
+def test_restarted_node_becomes_ready_under_steady_load_even_if_no_round_is_fast(machines):
+    flags = bootstrap(machines)
+    first = machines[0]
+    slow = "from node.monitoring import catch_up; catch_up.CAUGHT_UP_MS = 0; catch_up.TARGETS_MAX = 2"
+    done = threading.Event()
+
+    def load():
+        with plait.blocking.connect(first.native) as client:
+            topic = client.topic("events", partitions=64)
+            while not done.is_set():
+                for key in range(64):
+                    topic.publish(b"value", key=b"%d" % key)
+
+    with ThreadPoolExecutor(4) as pool:
+        loads = [pool.submit(load) for _ in range(4)]
+        try:
+            for machine in machines[1:]:
+                machine.stop()
+                machine.start(*flags, version=Version(ROOT, prelude=slow))
+                machine.wait_ready()
+        finally:
+            done.set()
+    for each in loads:
+        each.result()

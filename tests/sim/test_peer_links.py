@@ -187,7 +187,7 @@ def test_unexpected_node_at_a_peer_address_is_rejected() -> None:
         a, _ = await world.start(1), await world.start(3)
         a.peers.connect_to(2, "n3", PORT)
         await until(lambda: a.peers.refusals)
-        assert a.peers.refusals == {2: "you meant node 2, this is node 3: check the addresses"}
+        assert a.peers.refusals[2].startswith("you meant node 2, this is node 3: check the addresses")
 
     play(story)
 

@@ -34,7 +34,8 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
             print_json(found)
             return
         nodes = found["nodes"]
-        title = f"cluster {found['cluster_id']}, catalogue led by node {found['catalogue_leader'] or '-'}"
+        leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
+        title = f"cluster {found['cluster_id']}, catalogue {leader}"
         print_table([_node_row(node) for node in nodes], COLUMNS, title)
         lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
         if lagging:

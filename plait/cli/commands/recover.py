@@ -30,6 +30,7 @@ def recover(
     data: Annotated[Path, Parameter(env_var="PLAIT_DATA", metavar="DIR")],
     merge: Annotated[list[Path] | None, Parameter(negative="", metavar="DIR")] = None,
     dry_run: Flag = False,
+    skip_peer_check: Flag = False,
     yes: Annotated[bool, Parameter(name=["--yes", "-y"], negative="")] = False,
     json: Flag = False,
 ) -> int:
@@ -43,6 +44,8 @@ def recover(
         Data directory of another survivor, to take newer or missing partitions from. It is only read. Repeatable.
     dry_run
         Show what may be lost, and change nothing.
+    skip_peer_check
+        Do not contact the stored peer addresses to check that the old members are stopped.
     yes
         Skip the confirmation prompt.
     json
@@ -62,11 +65,13 @@ def recover(
             with redirect_stdout(sys.stderr if json else sys.stdout):
                 _print_report(report)
                 sys.stdout.flush()
-        refusal = confirm(f"Accept these losses and recover {data}?") if asks else None
+        refusal = confirm(f"Accept these losses and recover {data}?", "this may lose messages") if asks else None
         return refusal is None
 
     try:
-        outcome = plait.recover.recover(data, merge or [], dry_run, show_and_confirm, _progress)
+        outcome = plait.recover.recover(
+            data, merge or [], dry_run, show_and_confirm, _progress, check_peers=not skip_peer_check
+        )
     except plait.recover.RecoveryFailed as error:
         exit_codes.print_error(str(error))
         return exit_codes.FAILED
@@ -92,6 +97,8 @@ def _print_report(report: Report) -> None:
     print_line(f"Node {report.node_id} becomes the only node of a new cluster.")
     if report.removed_nodes:
         print_line(f"Removed for good: node {_numbers(report.removed_nodes)}. Make sure that they are stopped.")
+    for line in report.running_nodes:
+        print_line(f"Not stopped: {line}. The recovery is refused until it stops.")
     for line in report.damage[:DAMAGE_LINES_MAX]:
         print_line(f"Damage: {line}")
     if len(report.damage) > DAMAGE_LINES_MAX:
@@ -113,6 +120,10 @@ def _print_report(report: Report) -> None:
         print()
     for warning in report.warnings:
         print_line(warning)
+    if report.removed_nodes and any(topic.missing_partitions for topic in report.topics):
+        print_line(
+            "If another node's data directory survives, add --merge DIR: it may have the missing partitions."
+        )
 
 
 def _losses(topic: TopicReport) -> Iterator[str]:
@@ -122,7 +133,7 @@ def _losses(topic: TopicReport) -> Iterator[str]:
         yield f"unreadable messages: {topic.unreadable_messages:,}"
     if topic.aborted_messages:
         yield f"messages of undecided transactions: {topic.aborted_messages:,}"
-    if topic.damaged_partitions and not topic.unreadable_messages:
+    if topic.damaged_partitions:
         yield f"acks or writes in damaged partition {_numbers(topic.damaged_partitions)}"
     if topic.unconfirmed_partitions:
         yield "later writes"
@@ -135,7 +146,7 @@ def _print_outcome(data: Path, outcome: Outcome) -> None:
         print_line("Dry run: nothing was changed.")
     else:
         print_line(f"{'Recovered' if outcome.report else 'Finished the interrupted recovery of'} {data}.")
-        print_line(f"The old files are in {outcome.archive}. Delete them when you no longer need them.")
+        print_line(f"The old files are in {outcome.archive}. Keep them until you have checked the data.")
         print_line("Start this node without --initial and --join. Add nodes with empty directories and --join.")
 
 

@@ -79,10 +79,10 @@ def usage_error(message: str) -> int:
     return exit_codes.USAGE
 
 
-def confirm(prompt: str) -> int | None:
+def confirm(prompt: str, risk: str = "this cannot be undone") -> int | None:
     """Prompt for confirmation. Return None if the user confirms, otherwise the exit code."""
     if not sys.stdin.isatty():
-        return usage_error("this cannot be undone; pass --yes to confirm")
+        return usage_error(f"{risk}; pass --yes to confirm")
     sys.stderr.write(f"{escape(prompt)} [y/N] ")
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() in ("y", "yes"):

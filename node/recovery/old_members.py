@@ -1,0 +1,71 @@
+"""Find old members that are still running, because a recovery would stop them and drop their newer writes.
+
+The probe is a HELLO that claims the id of the node it addresses. Every version refuses that and stores nothing,
+and the refusal code tells whether the cluster names match.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import trio
+
+from plait.wire.addresses import split_address
+from replication.peers.connection import read_handshake
+from replication.peers.protocol import (
+    CONTROL,
+    NODE_REMOVED,
+    HandshakeReader,
+    Hello,
+    Identity,
+    Refusal,
+    RemoteRefusal,
+    encode_handshake,
+    read_welcome,
+)
+from replication.runtime.environment import Network
+
+TIMEOUT_S = 3
+"""For connecting, and again for the response."""
+
+
+async def find_running(network: Network, cluster: str, members: Collection[tuple[int, str]]) -> list[str]:
+    """Describe each (node id, peer address) at which a member may be running. `cluster` is empty if unknown."""
+    found: list[str] = []
+
+    async def check(node: int, address: str) -> None:
+        if state := await _probe(network, cluster, node, address):
+            found.append(f"node {node} at {address} {state}")
+
+    async with trio.open_nursery() as nursery:
+        for node, address in members:
+            nursery.start_soon(check, node, address)
+    return sorted(found)
+
+
+async def _probe(network: Network, cluster: str, node: int, address: str) -> str:
+    """Return what is at the address, or "" if it is no member."""
+    try:
+        with trio.fail_after(TIMEOUT_S):
+            stream = await network.connect(*split_address(address))
+    except (OSError, trio.TooSlowError):
+        return ""
+    try:
+        with trio.fail_after(TIMEOUT_S):
+            hello = Hello(Identity(cluster or "unknown", node, 0), 0, CONTROL, node)
+            await stream.send_all(encode_handshake(hello.to_header()))
+            read_welcome(await read_handshake(stream, HandshakeReader()))
+    except trio.TooSlowError:
+        return "accepts connections but does not respond"
+    except RemoteRefusal as refusal:
+        if refusal.code == "self":
+            return "is running"
+        if refusal.code == NODE_REMOVED:
+            return "has already been recovered as a new cluster"
+        if refusal.code != "cluster" or not cluster:  # a node with a secret or TLS does not reveal its cluster
+            return "answers as a Plait node"
+    except (Refusal, trio.BrokenResourceError):
+        pass  # another program has the port
+    finally:
+        await trio.aclose_forcefully(stream)
+    return ""
