@@ -10,7 +10,6 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from functools import partial
 
 import pytest
 
@@ -263,7 +262,11 @@ def test_recovery_beside_a_running_majority_is_refused_and_a_forced_one_can_be_u
     third.kill()
     publish(first)
     data = third.folder / "data"
-    recover = partial(cli, first.native, "recover", f"--data={data}", "--yes")
+
+    def recover(*options):
+        command = [sys.executable, "-m", "plait", "recover", f"--data={data}", "--yes", *options]
+        return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S)
+
     refused = recover()
     assert refused.returncode == 1
     assert f"node 1 at {first.peer}" in refused.stderr
@@ -307,7 +310,7 @@ def test_node_that_is_slow_to_open_its_kafka_listener_causes_no_warning(machines
     first, _, restarted = machines
     restarted.stop()
     restarted.start(*flags, version=Version(ROOT, prelude=SLOW_LISTENER))
-    wait_until(lambda: restarted.log().count("kafka=") == 2, "the listener")
+    wait_until(lambda: restarted.log().count("Stop it with Ctrl-C") == 2, "the listener")
     assert "announced no" not in first.log()
 
 
