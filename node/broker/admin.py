@@ -121,7 +121,7 @@ class TopicAdmin:
         request = FetchOffsetsRpc("", topic.topic_id)
         for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._metadata.catalogue)]:
             stored |= await pending.wait()
-        if topic.kind == "topic":  # a group has lag before its first commit
+        if topic.kind == "topic":  # a Kafka group has lag before its first commit
             stored = {name: {} for name in await self._overview.groups_reading(topic.topic_id)} | stored
         shared = self._metadata.catalogue.subscriptions.of_topic(topic.topic_id)
         found = describe_subscriptions(stats, stored, shared)

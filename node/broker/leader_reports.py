@@ -65,9 +65,12 @@ class LeaderReports:
         return reports
 
     async def readers(self, topic_id: int) -> list[str]:
-        """Name the groups whose members subscribe to a topic."""
-        reports = (await self.groups()).values()
-        return [each.name for found in reports for each in found if each.members and topic_id in each.offsets]
+        """Name the Kafka groups whose members subscribe to a topic.
+
+        Native groups are left out: released clients expect them among the subscriptions only after a commit.
+        """
+        groups = (each for found in (await self.groups()).values() for each in found if each.protocol == "kafka")
+        return [each.name for each in groups if each.members and topic_id in each.offsets]
 
     async def partitions(self, offsets: Mapping[int, Iterable[int]]) -> dict[int, PartitionReport]:
         """Report partitions by Raft group, with the ages of the records at `offsets`."""

@@ -82,7 +82,7 @@ class ClusterOverview:
         return map_result(self.get(), find)
 
     async def groups_reading(self, topic_id: int) -> set[str]:
-        """Return the groups whose members subscribe to a topic, without the cache."""
+        """Return the Kafka groups whose members subscribe to a topic, without the cache."""
         found = await self._ask(self._peers.nodes_up(), "readers", topic_id, list[str])
         return {name for names in found.values() for name in names}
 

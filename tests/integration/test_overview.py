@@ -70,7 +70,7 @@ async def test_every_node_reports_the_same_figures(tmp_path):
             ]
             assert await node.broker.overview.get().wait() is found, "cached"
         described = {each["subscription"]: each.get("lag_records") for each in await events.subscriptions()}
-        assert described == {"audit": 4, "live": 6, "mail": None}
+        assert described == {"audit": 4, "mail": None}
         assert [(each.committed, each.lag) for each in found.groups[0].offsets] == [(2, 1), (None, 3)]
 
 
@@ -154,6 +154,10 @@ def use_other_protocols(stack, ports, key):
     stack.callback(consumer.close)
     consumer.subscribe(["events"])
     consumer.commit(consumer.poll(WAIT_S), asynchronous=False)
+    uncommitted = confluent_kafka.Consumer(login | settings | group | {"group.id": "fresh", "log_level": 0})
+    stack.callback(uncommitted.close)
+    uncommitted.subscribe(["events"])
+    uncommitted.poll(WAIT_S)
 
 
 @pytest.mark.verify
@@ -184,7 +188,9 @@ async def test_connections_and_consumers_of_all_protocols_are_seen_from_another_
                 await trio.to_thread.run_sync(use_other_protocols, stack, ports, key)
                 seen = await broker.session(Principal("admin"), "").overview.connections().wait()
                 own = await broker.session(Principal("ann"), "").overview.connections().wait()
-                found, rows = await overview_when(broker, lambda rows: rows["events"].consumed == 2)
+                found, rows = await overview_when(
+                    broker, lambda rows: (rows["events"].consumed, len(rows["events"].subscriptions)) == (2, 4)
+                )
                 described = await (await admin.topic("events")).subscriptions()
             finally:
                 await trio.to_thread.run_sync(stack.close)
@@ -200,10 +206,14 @@ async def test_connections_and_consumers_of_all_protocols_are_seen_from_another_
     assert [(rows[name].consumers, rows[name].stuck) for name in ("jobs", "mail")] == [(1, [])] * 2
     assert [(s.name, s.kind, s.backlog, s.leased, len(s.stuck)) for s in rows["events"].subscriptions] == [
         ("billing", "group", 2, 0, 0),
+        ("fresh", "group", 3, 0, 0),
         ("busy", "redis", 2, 1, 0),
         ("idle", "redis", 3, 0, 1),
     ]
     assert [each["subscription"] for each in described if "stuck" in each] == ["idle"]
     assert [(each.protocol, each.state, each.members, each.lag) for each in found.groups] == [
-        ("kafka", "Stable", 1, 2)
+        ("kafka", "Stable", 1, 2),
+        ("kafka", "Stable", 1, 3),
     ]
+    lags = {each.name: each.backlog for each in rows["events"].subscriptions}
+    assert {each["subscription"]: each["lag_records"] for each in described} == lags
