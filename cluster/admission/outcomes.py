@@ -98,8 +98,8 @@ class Refuse:
 
     def error(self, name: str, partition: int) -> PlaitError:
         message = (
-            f"{name}, partition {partition}, {_MESSAGES[self.reason]}; nothing was stored; "
-            f"try again in {self.retry_after_ms} ms"
+            f"{name.removesuffix(f'/{partition}')}, partition {partition}, {_MESSAGES[self.reason]}; "
+            f"nothing was stored; try again in {self.retry_after_ms} ms"
         )
         kind = StorageFull if self.reason in STORAGE_REASONS else Overloaded
         return kind(message, reason=self.reason, retry_after_ms=self.retry_after_ms)

@@ -13,6 +13,7 @@ from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.listener import Listener
 from node.broker import Broker
+from node.broker.lease_holders import ConsumerInfo
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 
@@ -47,6 +48,9 @@ class AmqpGateway(Listener):
 
     def identify(self, session: Session) -> tuple[str, str, str]:
         return session.login.principal.user, session.broker.names.name, session.client_name
+
+    def consumers_of(self, session: Session) -> list[ConsumerInfo]:
+        return session.broker.lease_holders.describe()
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         failure = translate(error)

@@ -102,6 +102,10 @@ class Connection:
     def session(self) -> Session | None:
         return self._session
 
+    def peer_address(self) -> str:
+        host = self.peer_host()
+        return f"{f'[{host}]' if ':' in host else host}:{self._stream.peer_port()}"
+
     async def run(self) -> None:
         """Serve the client until it disconnects, violates the protocol, stalls or is shut down."""
         try:

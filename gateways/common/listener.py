@@ -14,6 +14,7 @@ from gateways.common.connection import FINAL_ERROR_S, Connection
 from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Session
+from node.broker.lease_holders import ConsumerInfo
 from node.broker.overview_results import ConnectionInfo
 from plait.wire.errors import LimitReached, PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment, Stream
@@ -111,6 +112,10 @@ class Listener(ABC):
         """Return the user, namespace and client name of an established session, where the protocol has them."""
         return "", "", ""
 
+    def consumers_of(self, session: Any) -> list[ConsumerInfo]:
+        """Describe how a session consumes from queues and shared subscriptions."""
+        return []
+
     def list_connections(self, node: int) -> Iterator[ConnectionInfo]:
         """Describe the connections that have completed their handshake."""
         for connection in list(self._connections.values()):
@@ -122,10 +127,11 @@ class Listener(ABC):
                     self.protocol,
                     user,
                     namespace,
-                    connection.peer_host(),
+                    connection.peer_address(),
                     name[:CLIENT_NAME_CHARACTERS_MAX].encode(errors="replace").decode(),
                     connection.connected_ms,
                     session.bytes_received,
+                    self.consumers_of(session),
                 )
 
     def check_heartbeats(self) -> None:

@@ -9,6 +9,7 @@ from gateways.native.limits import GatewayLimits
 from gateways.native.requests import HANDLERS
 from gateways.native.session import Session, connection_error
 from node.broker import Broker
+from node.broker.lease_holders import ConsumerInfo
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 
@@ -34,6 +35,9 @@ class NativeGateway(Listener):
 
     def identify(self, session: Session) -> tuple[str, str, str]:
         return session.login.principal.user, session.broker.names.name, session.client_name
+
+    def consumers_of(self, session: Session) -> list[ConsumerInfo]:
+        return session.broker.lease_holders.describe()
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"".join(connection_error(error))

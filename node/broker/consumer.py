@@ -94,6 +94,15 @@ class Attachment:
     def closed(self) -> bool:
         return self._closed
 
+    @property
+    def consumer_ids(self) -> list[str]:
+        return [each.consumer_id for each in self._proxies]
+
+    @property
+    def changed_prefetch(self) -> int:
+        """The limit given to `set_prefetch`, or 0."""
+        return self._prefetch
+
     def close(self, error: PlaitError) -> None:
         """Detach from all partitions because of `error`, and notify the gateway once."""
         if not self._closed:

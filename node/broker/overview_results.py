@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from node.broker.lease_holders import ConsumerInfo
 from node.broker.stuck import Stuck as Stuck
 
 
@@ -107,6 +108,7 @@ class ConnectionInfo:
     client_name: str
     connected_ms: int
     bytes_received: int
+    consumers: list[ConsumerInfo]
 
 
 def total(figures: Iterable[int | None]) -> int | None:

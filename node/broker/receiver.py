@@ -112,9 +112,8 @@ class Receiver:
                     raise single_active_error(topic.name)
             except PlaitError as error:
                 return rejected(error)
-            owner, wanted = anonymous_owner(options.request_id), options
+            owner, wanted = self.owner_of(options), options
             if options.hold:
-                owner = node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
                 wanted = replace(options, lease_ms=NO_DEADLINE_MS)
             request = _Request(self._rpc, self._clock, self._consumers.router, topic, subscription, owner, wanted)
             if len(topic.groups) == 1:
@@ -125,6 +124,12 @@ class Receiver:
             return promise
 
         return self._resolver.retry_if_stale(start)
+
+    def owner_of(self, options: ReceiveOptions) -> str:
+        """Return the owner id of a request's leases."""
+        if options.hold:
+            return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
+        return anonymous_owner(options.request_id)
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
         """End all attempts of a request, and requeue its records without counting the delivery."""

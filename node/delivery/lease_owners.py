@@ -19,6 +19,10 @@ NO_DEADLINE_MS = 1 << 40
 """The duration of a lease that ends only with its owner: about 35 years."""
 
 
+def has_deadline(leased_ms: int, until_ms: int) -> bool:
+    return until_ms - leased_ms < NO_DEADLINE_MS
+
+
 def anonymous_owner(request_id: str) -> str:
     return _ANONYMOUS + request_id
 

@@ -14,7 +14,8 @@ import structlog
 import trio
 
 from node.delivery import record_state
-from node.delivery.record_state import LEASED, NEVER_MS, RecordState
+from node.delivery.lease_owners import has_deadline
+from node.delivery.record_state import LEASED, RecordState
 from node.delivery.subscription import SharedSubscription
 from node.partition.browse_cursor import (
     READY,
@@ -248,6 +249,6 @@ async def _yield_if_due(page: Page) -> None:
 
 def _describe_lease(lease: record_state.Pending) -> dict[str, Any]:
     found = lease._asdict()
-    if lease.deadline_ms >= NEVER_MS:
+    if not has_deadline(lease.first_delivery_ms, lease.deadline_ms):
         del found["deadline_ms"]
     return found

@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, NamedTuple
 
+from node.delivery.lease_owners import has_deadline
 from node.delivery.record_state import (
     DEAD_LETTER_PENDING,
     DELAYED,
@@ -215,7 +216,7 @@ def describe_message(shared: SharedSubscription, record: Record, state: RecordSt
     until_ms = state.until_ms
     if state.kind == DELAYED and until_ms == NEVER_MS:  # delayed at publish: the schedule has the time
         until_ms = shared.window.attributes.schedule.at(record.offset) or NEVER_MS
-    if until_ms < NEVER_MS:
+    if until_ms < NEVER_MS and (state.kind != LEASED or has_deadline(state.leased_ms, until_ms)):
         fields["until_ms"] = until_ms
     expires_at_ms = shared.window.attributes.expiry.at(record.offset)
     if expires_at_ms is not None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from node.delivery.history import ABORTED, EVENT_NAMES, FINAL_STATUSES, MOVED, REDRIVE_STARTED, Event
-from node.delivery.record_state import LEASED, NEVER_MS, UNDELIVERED, RecordState
+from node.delivery.lease_owners import has_deadline
+from node.delivery.record_state import LEASED, UNDELIVERED, RecordState
 from node.delivery.subscription import SharedSubscription
 from node.partition.browse_cursor import state_name
 
@@ -53,7 +54,7 @@ def _describe_lease(state: RecordState) -> dict[str, Any]:
         "consumer": state.consumer,
         "deliveries": state.deliveries,
     }
-    return fields if state.until_ms >= NEVER_MS else {**fields, "until_ms": state.until_ms}
+    return {**fields, "until_ms": state.until_ms} if has_deadline(state.leased_ms, state.until_ms) else fields
 
 
 def _describe_event(event: Event) -> dict[str, Any]:

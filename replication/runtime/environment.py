@@ -94,6 +94,10 @@ class Stream(trio.abc.HalfCloseableStream):
         """Return the IP address of the other end, or "" if it is unknown."""
         return ""
 
+    def peer_port(self) -> int:
+        """Return the TCP port of the other end, or 0 if it is unknown."""
+        return 0
+
     @abstractmethod
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         """Call `on_data` in a turn for each chunk of input, until it returns False. Return False at end of stream.

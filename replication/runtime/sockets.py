@@ -34,6 +34,12 @@ class PolledStream(Stream):
         except OSError:  # already disconnected
             return ""
 
+    def peer_port(self) -> int:
+        try:
+            return int(self.socket.getpeername()[1])
+        except OSError:
+            return 0
+
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         await trio.lowlevel.checkpoint_if_cancelled()
         if self.socket.fileno() < 0:

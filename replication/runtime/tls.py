@@ -110,6 +110,9 @@ class TlsStream(Stream):
     def peer_host(self) -> str:
         return self._inner.peer_host()
 
+    def peer_port(self) -> int:
+        return self._inner.peer_port()
+
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         await self._start()
         while not self._unread:

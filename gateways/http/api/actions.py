@@ -9,10 +9,12 @@ from msgspec import Meta
 from gateways.http.api.call import INTEGER_MAX, Call, Json, Params, fields_of
 from node.broker import NO_LIMIT, RedriveProgress, RedriveSpec
 from plait.wire.batch import BatchBuilder
-from plait.wire.delivery import Delivery
+from plait.wire.delivery import NAME_BYTES_MAX, PRIORITY_MAX, Delivery
 from plait.wire.errors import BadRequest
 from plait.wire.partitioning import partition_for_key
 from plait.wire.priority_batch import partitioning_key
+
+Milliseconds = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 
 
 class Content(Params, frozen=True):
@@ -20,15 +22,17 @@ class Content(Params, frozen=True):
     value_base64: bytes | None = None
     key: str | None = None
     headers: dict[str, str] = {}  # noqa: RUF012 - msgspec copies it
-    delay_ms: int | None = None
-    ttl_ms: int | None = None
-    priority: int = 0
+    delay_ms: Milliseconds | None = None
+    ttl_ms: Milliseconds | None = None
+    priority: Annotated[int, Meta(ge=0, le=PRIORITY_MAX)] = 0
     group: str = ""
 
     def encode(self) -> tuple[bytes, bytes | None, list[tuple[str, bytes]]]:
         """Return the value, key and headers. Raises BadRequest."""
         if (self.value is None) == (self.value_base64 is None):
             raise BadRequest("a message needs either value or value_base64; nothing was stored")
+        if (size_bytes := len(self.group.encode())) > NAME_BYTES_MAX:
+            raise BadRequest(f"group must be at most {NAME_BYTES_MAX} bytes, got {size_bytes}; nothing was stored")
         options = Delivery(delay_ms=self.delay_ms, ttl_ms=self.ttl_ms, priority=self.priority, group=self.group)
         headers = options.headers() + [(name, text.encode()) for name, text in self.headers.items()]
         value = self.value_base64 or (self.value or "").encode()

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from gateways.http.api.call import Call, Json, Params, fields_of
+from gateways.http.api.connections import add_holders
 from gateways.http.api.message_format import peeked_json, record_json
 from node.broker import PeekQuery, PendingQuery, TraceQuery
 from plait.wire import Buffer
@@ -60,7 +61,9 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
         ranges = [{"partition": partition} | fields_of(each) for each in page.ranges]
         return ranges, None if page.after is None else page.after[1]
 
-    return await _scan(call, "topic" if subscription else "queue", name, call.query(PageQuery), 0, "ranges", read)
+    found = await _scan(call, "topic" if subscription else "queue", name, call.query(PageQuery), 0, "ranges", read)
+    await add_holders(call, name, subscription, found["ranges"])
+    return found
 
 
 async def read_topic(call: Call, name: str) -> Json:
@@ -135,7 +138,10 @@ async def _peek(
 async def _trace(call: Call, name: str, subscription: str, partition: int, offset: int) -> Json:
     trace = await call.broker.reader.trace(name, partition, TraceQuery(subscription, offset)).wait()
     found, _ = await _peek(call, name, subscription, QueueQuery(max_bytes=SHOWN_BYTES_MAX), partition, offset, 1)
-    return {"message": next((each for each in found if each["offset"] == offset), None)} | fields_of(trace)
+    message = next((each for each in found if each["offset"] == offset), None)
+    events = [fields_of(each) for each in trace.events]
+    await add_holders(call, name, subscription, [message or {}, *events])
+    return {"message": message} | fields_of(trace) | {"events": events}
 
 
 async def _fetch(call: Call, name: str, max_bytes: int, partition: int, offset: int, limit: int) -> Page:

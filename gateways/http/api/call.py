@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from gateways.common.http.messages import HttpRequest
+from gateways.http.api.validation import explain
 from node.broker import BrokerSession, TopicView
 from plait.wire.errors import BadRequest, NotFound
 from replication.runtime.environment import Environment
@@ -39,7 +40,7 @@ class Call:
         try:
             return msgspec.convert(self.parameters, shape, strict=False)
         except msgspec.ValidationError as error:
-            raise BadRequest(f"invalid query parameter: {error}") from None
+            raise BadRequest(f"invalid query parameter: {explain(error, shape)}") from None
 
     def body(self, shape: type[T]) -> T:
         return decode_body(self.http, shape)
@@ -50,8 +51,10 @@ class Call:
         if topology.topic(name) is None:
             await topology.refresh().wait()
         found = topology.topic(name)
-        if found is None or found.kind != kind:
+        if found is None:
             raise NotFound(f"there is no {kind} {name!r:.300}")
+        if found.kind != kind:
+            raise NotFound(f"{name!r:.300} is a {found.kind}, not a {kind}; look under /{found.kind}s")
         return found
 
 
@@ -59,7 +62,7 @@ def decode_body(request: HttpRequest, shape: type[T]) -> T:
     try:
         return msgspec.json.decode(request.body or b"{}", type=shape)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise BadRequest(f"invalid request body: {error}") from None
+        raise BadRequest(f"invalid request body: {explain(error, shape)}") from None
 
 
 def fields_of(result: Any) -> Json:

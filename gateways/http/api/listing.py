@@ -8,6 +8,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from gateways.http.api.call import Call, Json, Params
+from node.broker.overview_results import Stuck
 from plait.wire.errors import BadRequest
 
 PAGE_ITEMS_MAX = 1_000
@@ -21,24 +22,42 @@ class ListQuery(Params, frozen=True):
     stuck: bool = False
 
 
-def page_of(call: Call, rows: Sequence[Any], time_ms: int, names: Sequence[str] = ("name",)) -> Json:
+def is_stuck(reasons: Sequence[Stuck]) -> bool:
+    return any(each.severity == "warning" for each in reasons)
+
+
+def page_of(
+    call: Call, rows: Sequence[Any], time_ms: int, names: Sequence[str] = ("name",), *, complete: bool = True
+) -> Json:
     """Return the requested page of dicts or objects. `q` searches the fields `names`, which also break ties."""
     query = call.query(ListQuery)
     get: Any = dict.get if rows and isinstance(rows[0], dict) else getattr
     field = query.sort.removeprefix("-")
-    if field and rows and not isinstance(get(rows[0], field, None), int | float | str):
+    if (
+        field
+        and rows
+        and (field.startswith("_") or not isinstance(get(rows[0], field, ()), int | float | str | None))
+    ):
         raise BadRequest(f"cannot sort by {field!r:.100}; name a field of the items that is a number or a string")
     if query.stuck:
-        rows = [row for row in rows if get(row, "stuck", None)]
+        rows = [
+            row
+            for row in rows
+            if is_stuck(get(row, "stuck", ()))
+            or any(is_stuck(each.stuck) for each in get(row, "subscriptions", ()))
+        ]
     if text := query.q.casefold():
         rows = [row for row in rows if any(text in str(get(row, name)).casefold() for name in names)]
     found = sorted(rows, key=lambda row: [get(row, name) for name in names])
     if field:
-        found.sort(key=lambda row: get(row, field), reverse=query.sort.startswith("-"))
+        known = [row for row in found if get(row, field) is not None]
+        known.sort(key=lambda row: get(row, field), reverse=query.sort.startswith("-"))
+        found = [row for row in found if get(row, field) is None] + known  # unknown figures need attention
     return {
         "items": found[query.offset : query.offset + query.limit],
         "total": len(found),
         "offset": query.offset,
         "limit": query.limit,
         "time_ms": time_ms,
+        "complete": complete,
     }

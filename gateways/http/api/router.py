@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest, HttpResponse
-from gateways.http.api import actions, browse, resources
+from gateways.http.api import actions, browse, connections, groups, resources
 from gateways.http.api.call import Call, Json, Params, decode_body, to_json
 from gateways.http.api.logins import Logins
 from gateways.http.responses import Refusal, json_response, method_not_allowed
@@ -27,12 +27,13 @@ Handler = Callable[..., Awaitable[object]]
 ROUTES: dict[str, dict[str, Handler]] = {
     "overview": {"GET": resources.overview},
     "nodes": {"GET": resources.nodes},
-    "connections": {"GET": resources.connections},
+    "connections": {"GET": connections.search},
     "queues": {"GET": partial(resources.destinations, kind="queue")},
     "queues/*": {"GET": partial(resources.destination, kind="queue")},
     "queues/*/messages": {"GET": browse.peek, "POST": partial(actions.publish, kind="queue")},
     "queues/*/messages/*/*": {"GET": browse.queue_message},
     "queues/*/pending": {"GET": browse.pending},
+    "queues/*/consumers": {"GET": connections.consumers},
     "queues/*/pause": {"POST": partial(actions.set_paused, paused=True)},
     "queues/*/resume": {"POST": partial(actions.set_paused, paused=False)},
     "queues/*/purge": {"POST": actions.purge},
@@ -49,9 +50,10 @@ ROUTES: dict[str, dict[str, Handler]] = {
     "topics/*/subscriptions/*/messages": {"GET": browse.peek},
     "topics/*/subscriptions/*/messages/*/*": {"GET": browse.subscription_message},
     "topics/*/subscriptions/*/pending": {"GET": browse.pending},
+    "topics/*/subscriptions/*/consumers": {"GET": connections.consumers},
     "subscriptions": {"GET": resources.subscriptions},
-    "groups": {"GET": resources.groups},
-    "groups/*": {"GET": resources.group},
+    "groups": {"GET": groups.search},
+    "groups/*": {"GET": groups.describe},
     "exchanges": {"GET": resources.exchanges},
     "exchanges/*": {"GET": resources.exchange},
     "exchanges/*/messages": {"POST": actions.publish_to_exchange},
@@ -93,7 +95,11 @@ class Api:
         """Raises Refusal."""
         content_type = request.headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
         if request.method == b"POST" and content_type != b"application/json":  # an HTML form cannot send this
-            raise Refusal(415, "bad_request", "a POST request needs the header Content-Type: application/json")
+            raise Refusal(
+                415,
+                "bad_request",
+                "a POST request needs the header Content-Type: application/json; with curl, use --json '{}'",
+            )
         try:
             if path == f"{PREFIX}session":
                 result: object = await self._session(request)
@@ -157,9 +163,14 @@ def _route(method: bytes, path: str) -> tuple[Handler, list[str]]:
             handler = handlers.get("GET" if method == b"HEAD" else method.decode())
             if handler is None:
                 raise method_not_allowed(method, list(handlers))
-            return handler, [unquote(segment, errors="strict") for part, segment in pairs if part == "*"]
+            return handler, [_name(segment) for part, segment in pairs if part == "*"]
     lists = ", ".join(PREFIX + route for route in ROUTES if "/" not in route)
     raise Refusal(404, "not_found", f"there is no endpoint {path:.300}; start at one of {lists}")
+
+
+def _name(segment: str) -> str:
+    """Browsers drop the segments "." and "..", even if percent-encoded, so these names may follow a "="."""
+    return segment[1:] if segment in ("=.", "=..") else unquote(segment, errors="strict")
 
 
 def _refusal(error: PlaitError) -> Refusal:

@@ -8,6 +8,7 @@ from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.consumer import Attachment
 from node.broker.consumers import ConsumerOptions
+from node.broker.lease_holders import LeaseHolders
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.delivery.subscription import Settled
@@ -86,7 +87,8 @@ class SessionReader:
 
 
 class SessionConsumerService:
-    def __init__(self, broker: Services, guard: Guard) -> None:
+    def __init__(self, broker: Services, guard: Guard, holders: LeaseHolders) -> None:
+        self._holders = holders
         self._broker = broker
         self._guard = guard
 
@@ -100,27 +102,34 @@ class SessionConsumerService:
     ) -> Promise[Attachment]:
         """Attach a consumer. It ends with PermissionDenied when the user loses read permission."""
         guard = self._guard
-        key = guard.key("read", name)
+        key, subscription = guard.key("read", name), guard.names.qualify(subscription)
 
         def attached(promise: Promise[Attachment]) -> None:
             if promise.value is not None:
+                self._holders.add_attachment(key, subscription, options.prefetch, promise.value)
                 guard.watch_attachment(key, promise.value)
 
-        promise = self._broker.consumers.attach(
-            key, guard.names.qualify(subscription), options, deliver, on_closed
-        )
+        promise = self._broker.consumers.attach(key, subscription, options, deliver, on_closed)
         promise.then(attached)
         return promise
 
 
 class SessionReceiver:
-    def __init__(self, broker: Services, guard: Guard) -> None:
+    def __init__(self, broker: Services, guard: Guard, holders: LeaseHolders) -> None:
+        self._holders = holders
         self._broker = broker
         self._guard = guard
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
-        return self._guard.watch_poll(key, self._broker.receiver.receive(key, subscription, options))
+
+        def received(promise: Promise[ReceivedRecords]) -> None:
+            if promise.value is not None and promise.value.runs:
+                self._holders.add_receive(key, subscription, self._broker.receiver.owner_of(options))
+
+        promise = self._broker.receiver.receive(key, subscription, options)
+        promise.then(received)
+        return self._guard.watch_poll(key, promise)
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
         return self._broker.receiver.cancel(self._guard.key("read", name), request_id)

@@ -27,6 +27,7 @@ from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscr
 from node.broker.access.topology import SessionTopology
 from node.broker.access.transactional_producers import SessionProducers
 from node.broker.access.transactions import SessionTransactions
+from node.broker.lease_holders import LeaseHolders
 
 
 class BrokerSession:
@@ -63,8 +64,9 @@ class BrokerSession:
         self.stream_groups = SessionStreamGroups(broker, guard)
         self.streams = SessionStreams(broker, guard)
         self.stream_admin = SessionStreamAdmin(broker, guard)
-        self.consumers = SessionConsumerService(broker, guard)
-        self.receiver = SessionReceiver(broker, guard)
+        self.lease_holders = LeaseHolders()
+        self.consumers = SessionConsumerService(broker, guard, self.lease_holders)
+        self.receiver = SessionReceiver(broker, guard, self.lease_holders)
         self.offsets = SessionOffsets(broker, guard)
         self.classic_groups = SessionClassicGroups(broker, guard)
         self.kafka_groups = SessionKafkaGroups(broker, guard)

@@ -4,6 +4,7 @@ import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import pika
 import pytest
 import redis
 from playwright.sync_api import expect
@@ -12,12 +13,15 @@ import plait.blocking
 from tests.integration.console.pages import act, button, link, notice, row, stat, visit
 from tests.integration.secured import running
 
+REFRESHED_MS = 1_900
+"""Less than the time until the next periodic refresh."""
 MARKUP = '<img src=x onerror="document.title=1"><script>document.title=1</script>'
 
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("console"), "--http", "127.0.0.1:0", "--redis", "127.0.0.1:0") as broker:
+    listeners = [part for name in ("http", "redis", "amqp") for part in (f"--{name}", "127.0.0.1:0")]
+    with running(tmp_path_factory.mktemp("console"), *listeners) as broker:
         yield broker
 
 
@@ -46,7 +50,8 @@ def test_publish_pause_and_purge(page, url, client):
     expect(button(page, "Resume")).to_be_visible()
     assert queue.describe().settings["paused"]
     act(page, "Resume")
-    expect(button(page.locator(".page-header"), "Pause")).to_be_visible()
+    expect(notice(page, "Deliveries have resumed")).to_be_visible()
+    expect(notice(page, "Paused:")).to_have_count(0, timeout=REFRESHED_MS)
 
     act(page, "Purge", {"name": "job"})
     expect(notice(page, 'Type "jobs" to confirm')).to_be_visible()
@@ -55,6 +60,7 @@ def test_publish_pause_and_purge(page, url, client):
     assert queue.backlog().records == 1
     act(page, "Purge", {"name": "jobs"})
     expect(notice(page, "Purged 1 message.")).to_be_visible()
+    expect(stat(page, "Backlog")).to_have_text("0", timeout=REFRESHED_MS)
     assert queue.backlog().records == 0
 
 
@@ -128,7 +134,9 @@ def test_history_and_redrive(page, url, client):
     link(page, "Messages").click()
     page.get_by_label("Offset").fill("0")
     button(page, "History of offset").click()
-    expect(page.get_by_role("list", name="History")).to_contain_text(re.compile("Delivered.*rejected.*to failed"))
+    expect(page.get_by_role("list", name="History")).to_contain_text(
+        re.compile("Published.*Delivered.*rejected.*to failed")
+    )
 
 
 @pytest.mark.verify
@@ -156,6 +164,7 @@ def test_every_page_shows_its_objects(page, url, client, broker):
     with topic.subscribe("audit", group=True):
         visit(page, "Consumer groups", "audit")
         expect(stat(page, "Members")).to_have_text("1")
+        expect(page.get_by_role("region", name="Members")).to_contain_text("events: 0")
 
     with redis.Redis.from_url(f"redis://{broker.address('redis')}", client_name="<b>cache</b>") as other:
         other.ping()
@@ -209,3 +218,45 @@ def test_actions_stay_in_the_chosen_namespace(page, url, client, broker):
         act(page, "Publish", {"Body": "x"})
         expect(notice(page, "Published")).to_be_visible()
         assert (inside.backlog().records, outside.backlog().records) == (1, 0)
+        shop.queue("..").publish(b"x")
+        visit(page, "Queues", "..")
+        expect(stat(page, "Backlog")).to_have_text("1")
+
+
+@pytest.mark.verify
+def test_in_flight_message_leads_to_its_connection(page, url, client, broker):
+    queue = client.queue("held")
+    queue.publish(b"x" * 300, key="k" * 300)
+    host, port = broker.address("amqp").split(":")
+    parameters = pika.ConnectionParameters(host, int(port), client_properties={"connection_name": "mailer"})
+    with pika.BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=7)
+        next(channel.consume("held"))
+        address = f"127.0.0.1:{connection._impl._transport._sock.getsockname()[1]}"
+        assert queue.pending()[0].deadline_ms is None
+        assert queue.peek()[0].until_ms is None
+        assert [event.until_ms for event in queue.trace(0, 0).events] == [None]
+
+        page.goto(f"{url}#/queues/held?tab=leases")
+        expect(row(page, f"mailer at {address}")).to_contain_text(re.compile("AMQP.*acknowledged"))
+        link(page, "0").click()
+        expect(row(page, "Leased")).to_be_visible()
+        assert page.locator(".scroll").evaluate("(table) => table.scrollWidth <= table.clientWidth")
+        link(page, "0:0").click()
+        expect(page.get_by_role("list", name="History")).to_contain_text("held until acknowledged")
+        link(page.get_by_role("dialog"), address).first.click()
+        expect(page.get_by_role("heading", name="Connections")).to_be_visible()
+        expect(page.locator("tbody tr")).to_have_count(1)
+        link(row(page, "mailer"), "held").click()
+        expect(row(page, address).locator("[data-title=Prefetch]")).to_have_text("7")
+
+
+@pytest.mark.verify
+def test_redrive_result_is_summed_over_partitions(page, url, client):
+    queue = client.queue("plain", partitions=3)
+    for number in range(12):
+        queue.publish(b"x", key=str(number))
+    page.goto(f"{url}#/queues/plain")
+    act(page, "Redrive")
+    expect(notice(page, "Last redrive done")).to_contain_text("Moved 0 messages. 12 stayed (no dead letter).")

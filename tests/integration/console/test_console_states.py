@@ -61,7 +61,13 @@ def test_lost_quorum_and_broker_down(page, tmp_path):
         expect(row(page, "Unreachable")).to_have_count(2)
         visit(page, "Overview")
         expect(notice(page, "Cluster degraded")).to_contain_text("No response from nodes 2, 3.")
-        link(page, "orders").click()
+        for name in ("Backlog", "Lag", "Stored"):
+            expect(stat(page, name)).to_have_text("\N{EN DASH}")
+        for section in ("Consumer groups", "Subscriptions", "Connections"):
+            visit(page, section)
+            expect(notice(page, "Incomplete list")).to_be_visible()
+            expect(page.locator(".empty")).to_have_count(0)
+        visit(page, "Queues", "orders")
         expect(notice(page, "No quorum").first).to_be_visible()
         expect(stat(page, "Backlog")).to_have_text("\N{EN DASH}")
 

@@ -132,8 +132,9 @@ def test_topic_its_subscriptions_and_groups_are_browsed(api, client):
             if message.partition == 0:
                 subscription.commit()
                 break
-    first = api.get("groups/audit")["offsets"][0]
-    assert first == {"topic": "events", "partition": 0, "committed": 1, "end": 3, "lag": 2}
+    group = api.get("groups/audit")
+    assert group["offsets"][0] == {"topic": "events", "partition": 0, "committed": 1, "end": 3, "lag": 2}
+    assert sum(each["lag"] for each in group["offsets"]) == group["lag"]
 
 
 def test_exchange_shows_its_bindings_and_routes_a_message(api, client):
@@ -233,3 +234,31 @@ async def test_survivor_explains_a_lost_quorum(tmp_path):
         assert api.request("POST", "queues/orders/messages", {"value": "x"}).status == 503
     finally:
         brokers.kill_all()
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "text"),
+    [
+        ("queues?limit=0", None, "limit must be at least 1"),
+        ("queues?limit=x", None, "limit must be a whole number"),
+        ("queues?srot=name", None, "'srot' is unknown; use q, sort"),
+        ("topics/strict", None, "'strict' is a queue, not a topic"),
+        ("queues/strict/messages", {"value": "x", "priority": 999}, "priority must be at most 9"),
+        ("queues/strict/messages", {"value": "x", "headers": {"a": 1}}, "headers values must be a string"),
+        ("queues/strict/messages", {"value": "\ud800"}, "half of a surrogate pair"),
+    ],
+)
+def test_errors_name_the_field_that_was_sent(api, client, path, body, text):
+    client.queue("strict")
+    assert text in api.request("POST" if body else "GET", path, body).body["error"]
+
+
+def test_received_message_names_its_connection(api, client):
+    queue = client.queue("polled")
+    queue.publish(b"x")
+    queue.receive(1)
+    [lease] = api.get("queues/polled/pending")["ranges"]
+    [consumer] = api.get("queues/polled/consumers")["items"]
+    assert (consumer["protocol"], consumer["prefetch"], consumer["ids"]) == ("native", None, [lease["consumer"]])
+    assert lease["connection"]["address"] == consumer["address"]
+    assert lease["deadline_ms"] > lease["first_delivery_ms"]

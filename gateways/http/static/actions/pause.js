@@ -1,11 +1,11 @@
 // Pause and resume the deliveries of a queue.
 import { FormDialog } from "../components/dialog.js";
-import { act } from "../lib/api.js";
+import { actAndAwaitFigures } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
 function action(name, endpoint, effect, result) {
   function Form({ path, target, onDone, onClose }) {
-    const send = () => act([...path, endpoint]).then(() => onDone(result));
+    const send = () => actAndAwaitFigures([...path, endpoint]).then(() => onDone(result));
     return html`
       <${FormDialog} title="${name} ${target.name}?" verb=${name} action=${send} onClose=${onClose}>
         <p>${effect}</p>

@@ -36,7 +36,8 @@ export function RedriveProgress({ path }) {
   const state = ["running", "stopped", "done"].find((name) => partitions.some((each) => each.state === name));
   if (!state) return null;
   const left = sum(partitions.flatMap((each) => [each.left ?? 0, ...Object.values(each.waiting ?? {})]));
-  const stayed = partitions.flatMap((each) => Object.entries(each.stayed ?? {}));
+  const reasons = new Set(partitions.flatMap((each) => Object.keys(each.stayed ?? {})));
+  const stayed = [...reasons].map((why) => [why, sum(partitions.map((each) => each.stayed?.[why] ?? 0))]);
   const sentences = [
     `Moved ${plural(sum(partitions.map((each) => each.moved ?? 0)), "message")}.`,
     state === "running" && `${count(left)} left.`,

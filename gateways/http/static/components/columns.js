@@ -7,8 +7,7 @@ import { numberColumn } from "./table.js";
 
 export const SUBSCRIPTION_KINDS = {
   shared: "Shared",
-  stream: "Stream",
-  group: "Consumer group",
+  stream: "Stream or group",
   redis: "Redis group",
 };
 
@@ -24,6 +23,7 @@ export const topicColumn = {
 };
 export const statusColumn = {
   title: "Status",
+  style: "wrap",
   cell: (row) => html`<${Status} of=${row} />`,
 };
 export const publishRateColumn = { title: "Published", number: true, cell: (row) => rate(row.publish_rate) };

@@ -76,6 +76,7 @@ export function ListPage({ name, title, columns, empty, canBeStuck }) {
             columns=${columns}
             rows=${rows}
             empty=${q || stuck || page.total ? `No ${name} match.` : empty}
+            complete=${page.complete}
             sort=${sort}
             onSort=${(field) => setQuery({ sort: field, offset: null })}
           />

@@ -23,7 +23,8 @@ const COLUMNS = [
   numberColumn("Size", "backlog_bytes", size),
   {
     title: "Problem",
-    cell: (row) => html`<span title=${row.failure}>${text(row.failure || row.dead_letters_problem)}</span>`,
+    style: "wrap",
+    cell: (row) => text(row.failure || row.dead_letters_problem),
   },
 ];
 

@@ -27,7 +27,7 @@ export const Brand = () => html`
 function Namespaces({ names, current, section }) {
   const open = ({ target }) => location.assign(href([section], { namespace: target.value }));
   const options = [...new Set(["", ...names, current])].map(
-    (name) => html`<option value=${name}>${name || "(default)"}</option>`,
+    (name) => html`<option value=${name}>${name || "All (full names)"}</option>`,
   );
   return (
     options.length > 1 &&

@@ -1,7 +1,8 @@
-// A table. A column is { title, cell(row), number, sort }; `sort` names the field that the server sorts by.
+// A table. A column is { title, cell(row), number, sort, style }. `sort` names the field that the server sorts by.
+// `style` is "wrap" for text that must be shown whole, or "shrink" for text that gives way to other columns.
 import { count } from "../lib/format.js";
 import { html } from "../lib/preact.js";
-import { Empty } from "./basics.js";
+import { Empty, Notice } from "./basics.js";
 
 /** A right-aligned, sortable column for one field of the row. */
 export const numberColumn = (title, field, format = count) => ({
@@ -25,14 +26,21 @@ function Heading({ column, sort, onSort }) {
   `;
 }
 
-export function Table({ columns, rows, empty, sort, onSort }) {
-  if (!rows.length)
-    return html`<${Empty}>${empty}<//>`;
+const Incomplete = () => html`
+  <${Notice} tone="warning" title="Incomplete list">
+    Some nodes are down or have no quorum, so entries may be missing here. That does not mean that they were deleted.
+  <//>
+`;
+
+export function Table({ columns, rows, empty, sort, onSort, complete = true }) {
+  if (!rows.length) return complete ? html`<${Empty}>${empty}<//>` : html`<${Incomplete} />`;
   const cells = (row) =>
     columns.map(
-      ({ cell, number }) => html`<td class=${number ? "number" : null}>${cell(row)}</td>`,
+      ({ title, cell, number, style }) =>
+        html`<td class=${number ? "number" : style} data-title=${title}>${cell(row)}</td>`,
     );
   return html`
+    ${!complete && html`<${Incomplete} />`}
     <div class="scroll">
       <table>
         <thead>

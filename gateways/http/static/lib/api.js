@@ -4,6 +4,8 @@ import { address, currentRoute } from "./router.js";
 // The token is not a cookie, because browsers send cookies to every port of a host.
 const TOKEN_KEY = "plait.token";
 const TIMEOUT_MS = 30_000;
+const SAMPLE_WAIT_MS = 5000;
+const SAMPLE_POLL_MS = 150;
 
 /** Dispatched on `window` when the login may have changed. */
 export const SESSION_CHANGED = "plait:session";
@@ -18,8 +20,11 @@ export class ApiError extends Error {
   }
 }
 
+// The browser would resolve the names "." and ".." as directories, so the API accepts them after a "=".
+const encodeName = (name) => (/^\.\.?$/.test(name) ? `=${name}` : encodeURIComponent(name));
+
 export const apiUrl = (path, query) =>
-  `/api/v1/${address(path, { namespace: currentRoute().query.namespace, ...query })}`;
+  `/api/v1/${path.map(encodeName).join("/")}${address([], { namespace: currentRoute().query.namespace, ...query })}`;
 
 export async function request(method, url, body) {
   const token = sessionStorage.getItem(TOKEN_KEY);
@@ -44,6 +49,18 @@ export async function request(method, url, body) {
 
 export async function act(path, body = {}, method = "POST") {
   const result = await request(method, apiUrl(path), body);
+  dispatchEvent(new Event(DATA_CHANGED));
+  return result;
+}
+
+/** Like `act`, but return only when the broker has sampled its figures again, so that they agree with the result. */
+export async function actAndAwaitFigures(path, body = {}) {
+  const result = await request("POST", apiUrl(path), body);
+  const sampledAt = () => request("GET", apiUrl(["overview"])).then(({ time_ms }) => time_ms, () => NaN);
+  const deadline = Date.now() + SAMPLE_WAIT_MS;
+  const before = await sampledAt();
+  while (Date.now() < deadline && (await sampledAt()) === before)
+    await new Promise((resolve) => setTimeout(resolve, SAMPLE_POLL_MS));
   dispatchEvent(new Event(DATA_CHANGED));
   return result;
 }

@@ -24,10 +24,13 @@ export const duration = orUnknown((ms) => {
   return `${Math.floor(seconds / 86400)}d ${Math.floor(seconds / 3600) % 24}h`;
 });
 
-/** Local time as 2026-01-31 14:05:09. Producers set timestamps, so they can be out of range. */
+const zones = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
+const zoneOf = (date) => zones.formatToParts(date).find(({ type }) => type === "timeZoneName").value;
+
+/** Local time as 2026-01-31 14:05:09 GMT+1. Producers set timestamps, so they can be out of range. */
 export const time = orUnknown((ms) => {
   const date = new Date(Number(ms));
-  return Number.isNaN(date.getTime()) ? String(ms) : date.toLocaleString("sv");
+  return Number.isNaN(date.getTime()) ? String(ms) : `${date.toLocaleString("sv")} ${zoneOf(date)}`;
 });
 
 /** "no_consumers" becomes "No consumers". */

@@ -5,20 +5,12 @@ const HISTORY_MS = 10 * 60_000;
 const SERIES_MAX = 50;
 const history = new Map();
 
-const isIncomplete = (sample) => sample.unavailable_partitions > 0 || sample.complete === false;
-
-const FIGURES = ["backlog", "lag", "leased", "consumers", "records", "size_bytes", "oldest_age_ms"];
-const UNKNOWN_FIGURES = Object.fromEntries(FIGURES.map((field) => [field, null]));
-
-/** Blank the figures if a partition has no leader, so that an unreachable queue does not look empty. */
-export const withoutPartialFigures = (sample) =>
-  isIncomplete(sample) ? { ...sample, ...UNKNOWN_FIGURES } : sample;
-
-/** Messages per second between two samples. Unknown if either lacks a partition's counts. */
+/** Messages per second between two samples. Unknown if either lacks the count. */
 function rates(before, after) {
-  if (!before || isIncomplete(before) || isIncomplete(after)) return {};
+  if (!before) return {};
   const seconds = (after.time_ms - before.time_ms) / 1000;
-  const rate = (field) => (field in after ? Math.max(0, after[field] - before[field]) / seconds : null);
+  const rate = (field) =>
+    before[field] == null || after[field] == null ? null : Math.max(0, after[field] - before[field]) / seconds;
   return { publish_rate: rate("published"), consume_rate: rate("consumed") };
 }
 
@@ -27,9 +19,10 @@ export function record(key, sample) {
   let points = history.get(key) ?? [];
   const last = points.at(-1);
   if (!last || sample.time_ms > last.time_ms) {
-    const figures = Object.fromEntries(Object.entries(sample).filter(([, value]) => typeof value !== "object"));
+    const isFigure = ([, value]) => value === null || typeof value === "number";
+    const figures = Object.fromEntries(Object.entries(sample).filter(isFigure));
     points = points.filter((point) => point.time_ms > sample.time_ms - HISTORY_MS);
-    points.push({ ...withoutPartialFigures(figures), ...rates(last, sample) });
+    points.push({ ...figures, ...rates(last, sample) });
   }
   history.delete(key); // A Map keeps insertion order, so the least recently used series comes first.
   history.set(key, points);
@@ -42,7 +35,7 @@ export function useRowRates(page) {
   const seen = useRef(new Map());
   const identity = (row) => JSON.stringify([row.topic, row.kind, row.name]);
   const rows = (page?.items ?? []).map((item) => {
-    const row = { ...withoutPartialFigures(item), time_ms: page.time_ms };
+    const row = { ...item, time_ms: page.time_ms };
     const before = seen.current.get(identity(row));
     if (before?.time_ms !== row.time_ms) return { ...row, ...rates(before, row) };
     return { ...before, ...row };

@@ -30,8 +30,8 @@ function messageLink({ partition, offset }) {
 const CONTENT_COLUMNS = [
   { title: "Partition:offset", cell: messageLink },
   { title: "Timestamp", cell: (row) => time(row.timestamp_ms) },
-  { title: "Key", cell: (row) => html`<${Inline} bytes=${row.key} />` },
-  { title: "Body", cell: (row) => html`<${Inline} bytes=${row.value} />` },
+  { title: "Key", style: "shrink", cell: (row) => html`<${Inline} bytes=${row.key} />` },
+  { title: "Body", style: "shrink", cell: (row) => html`<${Inline} bytes=${row.value} />` },
   { title: "Size", number: true, cell: (row) => size(row.value?.size_bytes) },
 ];
 const DELIVERY_COLUMNS = [

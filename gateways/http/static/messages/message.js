@@ -1,5 +1,6 @@
 // One message: its content and, in a queue or shared subscription, its history.
 import { Facts } from "../components/basics.js";
+import { Holder } from "../components/clients.js";
 import { Dialog } from "../components/dialog.js";
 import { Loaded } from "../components/failure.js";
 import { apiUrl } from "../lib/api.js";
@@ -22,27 +23,28 @@ const EVENTS = {
 
 function Event({ event }) {
   const details = [
-    event.consumer && `consumer ${event.consumer}`,
     event.deliveries && `delivery ${event.deliveries}`,
-    event.until_ms && `until ${time(event.until_ms)}`,
+    event.until_ms ? `until ${time(event.until_ms)}` : event.what === "leased" && "held until acknowledged",
     event.queue && `to ${event.queue}`,
     event.why,
   ];
   return html`
     <li>
       <b>${EVENTS[event.what] ?? label(event.what)}</b> <span class="muted">${time(event.at_ms)}</span>
+      ${event.consumer && html`<div><${Holder} of=${event} /></div>`}
       <div class="muted">${details.filter(Boolean).join(", ")}</div>
     </li>
   `;
 }
 
 function History({ trace }) {
-  const published = trace.published_ms ? [{ what: "published", at_ms: trace.published_ms }] : [];
+  // The time of the publish leaves the log with the message.
+  const published = { what: "published", at_ms: trace.published_ms, why: !trace.published_ms && "time not kept" };
   const since = Math.max(trace.known_since_ms, trace.acks_since_ms);
   return html`
     <h3>History</h3>
     <ol class="timeline" aria-label="History">
-      ${[...published, ...trace.events].map(
+      ${[published, ...trace.events].map(
         (event) => html`<${Event} event=${event} />`,
       )}
     </ol>
@@ -82,6 +84,7 @@ export function MessageDialog({ source, id, onClose }) {
       message?.key &&
         html`<${Inline} bytes=${message.key} whole />`,
     ],
+    ["Held by", message?.consumer && html`<${Holder} of=${message} />`],
     ["Deliveries", message?.deliveries],
     ["Expires", message?.expires_at_ms && time(message.expires_at_ms)],
   ];

@@ -1,19 +1,31 @@
 // The client connections of all protocols on all nodes.
-import { Badge } from "../components/basics.js";
+import { Link } from "../components/basics.js";
+import { CLIENT_COLUMNS } from "../components/clients.js";
 import { ListPage } from "../components/list.js";
 import { numberColumn } from "../components/table.js";
-import { protocol, size, text, time } from "../lib/format.js";
+import { size, text, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
-const textColumn = (title, field) => ({ title, sort: field, cell: (row) => text(row[field]) });
+const SOURCES_MAX = 5;
+
+/** A consumer's names include their namespace, so its link leaves the chosen one. */
+function sourceLink({ source, subscription }) {
+  const path = subscription ? ["topics", source, "subscriptions", subscription] : ["queues", source];
+  const query = { namespace: "", tab: "consumers", kind: subscription && "shared" };
+  return html`<div><${Link} to=${path} query=${query}>${source}${subscription && ` / ${subscription}`}<//></div>`;
+}
+
+function sources({ consumers }) {
+  const distinct = [...new Map(consumers.map((each) => [`${each.source} ${each.subscription}`, each])).values()];
+  if (!distinct.length) return text(null);
+  const more = distinct.length - SOURCES_MAX;
+  return [...distinct.slice(0, SOURCES_MAX).map(sourceLink), more > 0 && `and ${more} more`];
+}
 
 const COLUMNS = [
-  { title: "Protocol", sort: "protocol", cell: (row) => html`<${Badge}>${protocol(row.protocol)}<//>` },
-  textColumn("Client", "client_name"),
-  textColumn("Address", "address"),
-  textColumn("User", "user"),
-  textColumn("Namespace", "namespace"),
-  textColumn("Node", "node"),
+  ...CLIENT_COLUMNS,
+  { title: "Namespace", sort: "namespace", cell: (row) => text(row.namespace) },
+  { title: "Consumes from", cell: sources },
   { title: "Connected", sort: "connected_ms", cell: (row) => time(row.connected_ms) },
   numberColumn("Received", "bytes_received", size),
 ];

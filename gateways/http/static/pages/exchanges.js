@@ -48,7 +48,12 @@ const BINDING_COLUMNS = [
 ];
 
 export const Exchanges = () => html`
-  <${ListPage} name="exchanges" title="Exchanges" columns=${COLUMNS} empty="No exchanges in this namespace." />
+  <${ListPage}
+    name="exchanges"
+    title="Exchanges"
+    columns=${COLUMNS}
+    empty="No exchanges here. Each namespace has its own: choose one in the menu."
+  />
 `;
 
 function Details({ exchange }) {

@@ -6,7 +6,7 @@ import { Failure, Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, protocol, text } from "../lib/format.js";
+import { count, protocol, text, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { record } from "../lib/series.js";
@@ -20,10 +20,20 @@ const COLUMNS = [
   numberColumn("Lag", "lag"),
 ];
 
+const assignment = (row) =>
+  Object.entries(row.assignment).map(([topic, partitions]) => `${topic}: ${partitions.join(", ")}`);
+
+const MEMBER_COLUMNS = [
+  { title: "Member", style: "wrap", cell: (row) => row.member },
+  { title: "Client", style: "wrap", cell: (row) => text(row.client) },
+  { title: "Partitions", style: "wrap", cell: (row) => text(assignment(row).join("; ")) },
+  { title: "Joined", cell: (row) => time(row.joined_ms || null) },
+];
+
 const OFFSET_COLUMNS = [
   topicColumn,
   { title: "Partition", cell: (row) => row.partition },
-  numberColumn("Committed offset", "committed"),
+  numberColumn("Committed offset", "committed", (offset) => (offset == null ? "none" : count(offset))),
   numberColumn("End offset", "end"),
   numberColumn("Lag", "lag"),
 ];
@@ -49,13 +59,16 @@ function Details({ group, points }) {
     <${Stats} items=${stats} />
     <${Chart} title="Lag" points=${points} lines=${{ lag: "Lag" }} />
     ${
-      group.offsets &&
+      group.members_detail &&
       html`
-        <${Card} title="Offsets">
-          <${Table} columns=${OFFSET_COLUMNS} rows=${group.offsets} empty="No committed offsets." />
+        <${Card} title="Members">
+          <${Table} columns=${MEMBER_COLUMNS} rows=${group.members_detail} empty="This group has no members." />
         <//>
       `
     }
+    <${Card} title="Offsets">
+      <${Table} columns=${OFFSET_COLUMNS} rows=${group.offsets} empty="No committed offsets." />
+    <//>
   `;
 }
 

@@ -34,7 +34,12 @@ const LAGGING_COLUMNS = [
   { title: "Partition", cell: (row) => row.partition },
   { title: "Replica", cell: (row) => `node ${row.node}` },
   { title: "Leader", cell: (row) => `node ${row.leader}` },
-  numberColumn("Entries behind", "lag_entries"),
+  { title: "State", cell: (row) => label(row.state ?? "behind") },
+  {
+    title: "Entries behind",
+    number: true,
+    cell: (row) => count(row.state === "unreachable" ? null : row.lag_entries),
+  },
 ];
 
 const Problems = ({ node }) => html`
@@ -57,11 +62,13 @@ function Cluster({ status: { nodes, catalogue_leader: leader } }) {
   const lagging = nodes.flatMap((node) =>
     (node.lagging ?? []).map((replica) => ({ ...replica, leader: node.node })),
   );
+  const behind = total("under_replicated");
+  const isWhole = responding === nodes.length;
   const stats = [
     ["Nodes responding", `${responding} of ${nodes.length}`, responding < nodes.length ? "bad" : "good"],
     ["Catalogue leader", leader ? `node ${leader}` : "none", leader ? null : "bad"],
-    ["Replicas", count(total("replicas"))],
-    ["Under-replicated", count(total("under_replicated")), total("under_replicated") ? "warning" : null],
+    ["Replicas", count(isWhole ? total("replicas") : null)],
+    ["Under-replicated groups", count(leader ? behind : null), behind ? "warning" : null],
     ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
   ];
   return html`
@@ -70,12 +77,14 @@ function Cluster({ status: { nodes, catalogue_leader: leader } }) {
     )}
     <${Stats} items=${stats} />
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
-    <${Card} title="Lagging replicas">
+    <${Card} title="Replicas that are not in sync">
       <${Table}
         columns=${LAGGING_COLUMNS}
         rows=${lagging.slice(0, LAGGING_ROWS_MAX)}
-        empty="No leader reports a lagging replica."
+        complete=${!!leader}
+        empty="No leader reports such a replica."
       />
+      <footer>This page counts Raft groups: one for each partition, and the broker's internal ones.</footer>
       ${
         lagging.length > LAGGING_ROWS_MAX &&
         html`<footer>${LAGGING_ROWS_MAX} of ${count(lagging.length)}</footer>`

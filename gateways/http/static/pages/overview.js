@@ -5,7 +5,7 @@ import { QUEUE_COLUMNS, SUBSCRIPTION_COLUMNS } from "../components/columns.js";
 import { Loaded } from "../components/failure.js";
 import { Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, plural, rate, size } from "../lib/format.js";
+import { count, rate, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { record, useRowRates } from "../lib/series.js";
@@ -17,8 +17,8 @@ function Health({
 }) {
   const problems = [
     missing.length && `No response from ${missing.length === 1 ? "node" : "nodes"} ${missing.join(", ")}.`,
-    down && `${plural(down, "partition")} unavailable, so the totals are incomplete.`,
-    behind && `${plural(behind, "partition")} under-replicated.`,
+    down && `Unavailable partitions: ${count(down)}, so some totals are unknown.`,
+    behind && `Under-replicated partitions: ${count(behind)}.`,
   ].filter(Boolean);
   if (!problems.length) return null;
   return html`
@@ -34,13 +34,14 @@ function Largest({ name, title, columns, total }) {
   const links = html`
     <span class="push" />
     <${Link} to=${[name]} query=${{ sort: "-backlog", stuck: true }}>Stuck<//>
-    <${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${count(total)}<//>
+    <${Link} to=${[name]} query=${{ sort: "-backlog" }}>All ${total == null ? "" : count(total)}<//>
   `;
   return html`
     <${Card} title=${title} tools=${links}>
       <${Table}
         columns=${columns}
         rows=${rows}
+        complete=${resource.data?.complete}
         empty=${resource.data ? `No ${name} yet.` : (resource.error?.message ?? "Loading…")}
       />
     <//>
@@ -51,11 +52,11 @@ function Totals({ totals, points }) {
   const stats = [
     ["Published", rate(points.at(-1).publish_rate)],
     ["Consumed", rate(points.at(-1).consume_rate)],
-    ["Queue backlog", count(totals.backlog)],
-    ["Subscription lag", count(totals.lag)],
+    ["Backlog", count(totals.backlog)],
+    ["Lag", count(totals.lag)],
     ["Consumers", count(totals.consumers)],
     ["Stored", size(totals.size_bytes)],
-    ["Stuck", count(totals.stuck), totals.stuck ? "warning" : "good"],
+    ["Stuck", count(totals.stuck), totals.stuck ? "warning" : null],
   ];
   return html`
     <${Health} totals=${totals} />

@@ -17,11 +17,18 @@ import { count, duration, size } from "../lib/format.js";
 import { html, useEffect } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { href } from "../lib/router.js";
-import { record, withoutPartialFigures } from "../lib/series.js";
+import { record } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
+import { Consumers } from "../messages/consumers.js";
 import { Leases } from "../messages/leases.js";
 
-const TABS = { activity: "Activity", messages: "Messages", leases: "In flight", settings: "Settings" };
+const TABS = {
+  activity: "Activity",
+  messages: "Messages",
+  leases: "In flight",
+  consumers: "Consumers",
+  settings: "Settings",
+};
 
 export const Queues = () => html`
   <${ListPage}
@@ -34,13 +41,13 @@ export const Queues = () => html`
 `;
 
 function Details({ path, queue, points, tab }) {
-  const figures = withoutPartialFigures(queue);
   const stats = [
-    ["Backlog", count(figures.backlog)],
-    ["In flight", count(figures.leased)],
-    ["Consumers", count(figures.consumers)],
-    ["Oldest message", duration(figures.oldest_age_ms || null)],
-    ["Size", size(figures.size_bytes)],
+    ["Backlog", count(queue.backlog)],
+    ["In flight", count(queue.leased)],
+    ...(queue.dead_letters ? [["Dead letters waiting", count(queue.dead_letters), "warning"]] : []),
+    ["Consumers", count(queue.consumers)],
+    ["Oldest message", duration(queue.oldest_age_ms || null)],
+    ["Size", size(queue.size_bytes)],
   ];
   return html`
     <${StuckReasons} reasons=${queue.stuck} />
@@ -61,6 +68,7 @@ function Details({ path, queue, points, tab }) {
     }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
+    ${tab === "consumers" && html`<${Consumers} source=${path} />`}
     ${tab === "settings" && html`<${Settings} values=${queue.settings} />`}
   `;
 }

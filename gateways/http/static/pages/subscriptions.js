@@ -10,11 +10,18 @@ import { apiUrl } from "../lib/api.js";
 import { count, duration, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record, withoutPartialFigures } from "../lib/series.js";
+import { record } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
+import { Consumers } from "../messages/consumers.js";
 import { Leases } from "../messages/leases.js";
 
-const SHARED_TABS = { activity: "Activity", messages: "Messages", leases: "In flight", settings: "Settings" };
+const SHARED_TABS = {
+  activity: "Activity",
+  messages: "Messages",
+  leases: "In flight",
+  consumers: "Consumers",
+  settings: "Settings",
+};
 
 export const Subscriptions = () => html`
   <${ListPage}
@@ -28,12 +35,12 @@ export const Subscriptions = () => html`
 
 function Details({ path, subscription, points, tab }) {
   const { kind, detail } = subscription;
-  const figures = withoutPartialFigures(subscription);
   const stats = [
-    ["Lag", count(figures.backlog)],
-    ["In flight", count(figures.leased)],
-    ["Consumers", count(figures.consumers)],
-    ["Oldest message", duration(figures.oldest_age_ms || null)],
+    ["Lag", count(subscription.backlog)],
+    ["In flight", count(subscription.leased)],
+    ...(subscription.dead_letters ? [["Dead letters waiting", count(subscription.dead_letters), "warning"]] : []),
+    ["Consumers", count(subscription.consumers)],
+    ["Oldest message", duration(subscription.oldest_age_ms || null)],
     ["Kind", SUBSCRIPTION_KINDS[kind]],
   ];
   return html`
@@ -50,13 +57,14 @@ function Details({ path, subscription, points, tab }) {
         </div>
         <${Discarded} counts=${detail?.discarded} />
         ${
-          ["group", "stream"].includes(kind) &&
-          html`<p><${Link} to=${["groups", subscription.name]}>Offsets and lag by partition<//></p>`
+          kind === "stream" &&
+          html`<p><${Link} to=${["groups", subscription.name]}>Members, offsets and lag by partition<//></p>`
         }
       `
     }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
+    ${tab === "consumers" && html`<${Consumers} source=${path} />`}
     ${tab === "settings" && html`<${Settings} values=${detail?.settings} />`}
   `;
 }

@@ -21,7 +21,7 @@ import { apiUrl } from "../lib/api.js";
 import { count, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record, useRowRates, withoutPartialFigures } from "../lib/series.js";
+import { record, useRowRates } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 
 const TABS = { activity: "Activity", messages: "Messages", settings: "Settings" };
@@ -30,7 +30,11 @@ const COLUMNS = [
   statusColumn,
   numberColumn("Partitions", "partitions"),
   numberColumn("Messages", "records"),
-  { title: "Subscriptions", number: true, cell: (row) => count(row.subscriptions.length) },
+  {
+    title: "Subscriptions",
+    number: true,
+    cell: (row) => count(row.subscriptions_complete ? row.subscriptions.length : null),
+  },
   numberColumn("Largest lag", "backlog"),
   publishRateColumn,
   consumeRateColumn,
@@ -55,19 +59,23 @@ function Subscriptions({ topic }) {
   const columns = SUBSCRIPTION_COLUMNS.filter((column) => column !== topicColumn);
   return html`
     <${Card} title="Subscriptions">
-      <${Table} columns=${columns} rows=${rows} empty="This topic has no subscriptions." />
+      <${Table}
+        columns=${columns}
+        rows=${rows}
+        complete=${topic.subscriptions_complete}
+        empty="This topic has no subscriptions."
+      />
     <//>
   `;
 }
 
 function Details({ path, topic, points, tab }) {
-  const figures = withoutPartialFigures(topic);
   const stats = [
-    ["Messages", count(figures.records)],
-    ["Largest lag", count(figures.backlog)],
-    ["Consumers", count(figures.consumers)],
+    ["Messages", count(topic.records)],
+    ["Largest lag", count(topic.backlog)],
+    ["Consumers", count(topic.consumers)],
     ["Partitions", count(topic.partitions)],
-    ["Size", size(figures.size_bytes)],
+    ["Size", size(topic.size_bytes)],
   ];
   return html`
     <${StuckReasons} reasons=${topic.stuck} />
