@@ -234,8 +234,8 @@ def test_in_flight_message_leads_to_its_connection(page, url, client, broker):
         channel.basic_qos(prefetch_count=7)
         next(channel.consume("held"))
         address = f"127.0.0.1:{connection._impl._transport._sock.getsockname()[1]}"
-        assert queue.pending()[0].deadline_ms is None
-        assert queue.peek()[0].until_ms is None
+        assert [each.deadline_ms for each in queue.pending()] == [None]
+        assert [each.until_ms for each in queue.peek()] == [None]
         assert [event.until_ms for event in queue.trace(0, 0).events] == [None]
 
         page.goto(f"{url}#/queues/held?tab=leases")
