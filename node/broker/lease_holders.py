@@ -28,10 +28,13 @@ class ConsumerInfo:
 class LeaseHolders:
     def __init__(self) -> None:
         self._attachments: dict[Attachment, tuple[str, str, int]] = {}
+        self._prune_at = 0
         self._receives: deque[tuple[str, str, str]] | None = None  # an empty deque would cost each session 760 B
 
     def add_attachment(self, key: str, subscription: str, prefetch: int, attachment: Attachment) -> None:
-        self._attachments = {each: source for each, source in self._attachments.items() if not each.closed}
+        if len(self._attachments) >= self._prune_at:  # at doubling sizes, so that the work is linear
+            self._attachments = {each: source for each, source in self._attachments.items() if not each.closed}
+            self._prune_at = 2 * len(self._attachments)
         self._attachments[attachment] = key, subscription, prefetch
 
     def add_receive(self, key: str, subscription: str, owner: str) -> None:

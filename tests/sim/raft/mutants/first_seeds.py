@@ -75,7 +75,7 @@ FIRST_SEEDS: dict[str, int] = {
     "dead letters that were taken back stay on their way": 10,
     "whoever stops a redrive has all of it back": 24,
     "a restored replica takes a subscription for an older one": 8,
-    "partitions go to the next member at once": 10,
+    "partitions go to the next member at once": 1,
     "filters let everything through": 2,
     "what is behind an unwanted message counts as done": 9,
     "the last consumer is the active one": 4,
