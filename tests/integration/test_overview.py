@@ -21,6 +21,7 @@ from gateways.native.limits import GatewayLimits
 from gateways.native.server import NativeGateway
 from gateways.redis.server import RedisGateway
 from gateways.sqs.server import SqsGateway
+from plait.wire.addresses import split_address
 from plait.wire.passwords import hash_password
 from tests.integration.clusters import WAIT_S, running_cluster
 from tests.integration.test_authentication import ADMIN
@@ -195,7 +196,9 @@ async def test_connections_and_consumers_of_all_protocols_are_seen_from_another_
             finally:
                 await trio.to_thread.run_sync(stack.close)
         nursery.cancel_scope.cancel()
-    assert {(each.protocol, each.user, each.client_name.split()[0], each.address) for each in seen} == {
+    assert {
+        (one.protocol, one.user, one.client_name.split()[0], split_address(one.address)[0]) for one in seen
+    } == {
         ("native", "admin", "operator", HOST),
         ("amqp", "ann", "rabbit", HOST),
         ("kafka", "ann", "kcat", HOST),

@@ -240,8 +240,8 @@ def test_restarted_node_is_not_ready_until_its_replicas_have_caught_up(machines)
 def test_recovered_pod_and_empty_pods_can_share_one_join_list(machines):
     (initial,) = bootstrap(machines)
     first, survivor, third = machines
+    third.kill()  # so that the publish needs the survivor's sync; "caught up" allows two seconds of lag
     publish(survivor)
-    wait_until_replicated(survivor, [1, 2, 3])
     for machine in machines:
         machine.kill()
     for machine in (first, third):

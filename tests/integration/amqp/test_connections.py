@@ -191,6 +191,7 @@ def test_damaged_sessions_harm_only_their_client(broker, channel, sessions):
             client.send(bytes(data), Connection.Close(200, "", 0, 0), channel=0)
             client.socket.shutdown(socket.SHUT_WR)
             client.input.read()
+        channel.connection.process_data_events()  # sends heartbeats
     assert channel.queue_declare("q", passive=True).method.queue == "q"
 
 
