@@ -22,7 +22,7 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.backup import ListOffsetsRpc
 from node.rpc.groups import CommitOffsetsRpc
 from node.rpc.kafka_groups import CommitGroupOffsetsRpc
-from plait.wire.errors import LimitReached
+from plait.wire.errors import LimitReached, Unavailable
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
 
@@ -70,7 +70,7 @@ class BackupEntries:
         self._keys = keys
 
     def definitions(self) -> Promise[Definitions]:
-        """List all definitions as of one moment (linearizable). Rejects with LimitReached."""
+        """List all definitions as of one moment (linearizable). Rejects with LimitReached or Unavailable."""
         return spawn_request(self._tasks, "backup-definitions", self._definitions())
 
     def offsets(self, coordinator: int, after: str) -> Promise[OffsetsPage]:
@@ -82,6 +82,14 @@ class BackupEntries:
         return spawn_request(self._tasks, "restore-entry", self._restore(entry))
 
     async def _definitions(self) -> Definitions:
+        if self._metadata.lacks_quorum():
+            down = self._metadata.unreachable_nodes()
+            nodes = (each for each in self._catalogue.nodes() if each.node_id in down)
+            labels = ", ".join(f"node {each.node_id} ({each.native or each.name})" for each in nodes)
+            raise Unavailable(
+                f"cannot read the definitions because the cluster has no majority [down: {labels}]; no backup "
+                "was written: bring the nodes back, because --skip-unavailable cannot skip definitions"
+            )
         await self._metadata.read_barrier()
         check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         encoded = bytearray()

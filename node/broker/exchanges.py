@@ -116,25 +116,26 @@ class ExchangeAdmin:
 
         return spawn_request(self._tasks, "configure fanout", self._change(namespace, command))
 
-    def describe(self, namespace: str, name: str) -> Promise[ExchangeInfo]:
+    def describe(self, namespace: str, name: str, local: bool = False) -> Promise[ExchangeInfo]:
         async def describe() -> ExchangeInfo:
-            return _exchange_info(self._definitions.exchanges.find(await self._host(namespace), name))
+            return _exchange_info(self._definitions.exchanges.find(await self._host(namespace, local), name))
 
         return spawn_request(self._tasks, "describe exchange", describe())
 
-    def names(self, namespace: str) -> Promise[list[ExchangeInfo]]:
+    def names(self, namespace: str, local: bool = False) -> Promise[list[ExchangeInfo]]:
         """List the exchanges, sorted by name."""
 
         async def names() -> list[ExchangeInfo]:
-            return [_exchange_info(each) for each in self._definitions.exchanges.all(await self._host(namespace))]
+            host = await self._host(namespace, local)
+            return [_exchange_info(each) for each in self._definitions.exchanges.all(host)]
 
         return spawn_request(self._tasks, "list exchanges", names())
 
-    def bindings(self, namespace: str, source: str) -> Promise[list[BindingInfo]]:
+    def bindings(self, namespace: str, source: str, local: bool = False) -> Promise[list[BindingInfo]]:
         """List the bindings of an exchange in creation order. Fails with NotFound."""
 
         async def bindings() -> list[BindingInfo]:
-            host = await self._host(namespace)
+            host = await self._host(namespace, local)
             self._definitions.exchanges.find(host, source)
             return [
                 BindingInfo(source, each.destination, each.to, each.routing_key, dict(each.arguments))
@@ -149,9 +150,10 @@ class ExchangeAdmin:
         if owner is not None and owner != self._exclusives.owner_id(client):
             raise InUse(f"{binding.destination} is an exclusive queue, which only its own connection can bind")
 
-    async def _host(self, namespace: str) -> str:
-        """Bring the local catalogue up to date and return the virtual host of a namespace."""
-        await self._metadata.read_barrier()
+    async def _host(self, namespace: str, local: bool = False) -> str:
+        """Return a namespace's virtual host. Unless `local`, update the catalogue first, which needs a quorum."""
+        if not local:
+            await self._metadata.read_barrier()
         return self._definitions.hosts.name_of(namespace)
 
     async def _change(self, namespace: str, command_for: Callable[[str], Definition | None]) -> None:

@@ -17,6 +17,7 @@ from node.broker.leader_reports import GroupReport, LeaderReports, PartitionRepo
 from node.broker.overview_results import ConnectionInfo, Group, GroupOffset, Overview, Stuck, total
 from node.broker.overview_rows import build_destination, group_offsets
 from node.broker.requests import map_result, spawn_request
+from node.broker.stuck import NO_MAJORITY
 from node.groups.leader_cache import LeaderCache
 from node.metadata.service import Metadata
 from node.monitoring.totals import in_slices
@@ -52,6 +53,7 @@ class ClusterOverview:
         """Each takes this node's id and lists the connections of one gateway."""
         self.clock = clock
         self._node_id = metadata.node_id
+        self._metadata = metadata
         self._catalogue = metadata.catalogue
         self._tasks = tasks
         self._peers = peers
@@ -129,6 +131,8 @@ class ClusterOverview:
         listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
         async for topic in in_slices(self.clock, listed):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
+            if "no_quorum" in outages and self._metadata.lacks_quorum():
+                outages.append(NO_MAJORITY)
             reports = [partitions.get(group) for group in topic.groups]
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
             replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())

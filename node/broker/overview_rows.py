@@ -85,8 +85,7 @@ def _subscription(
 ) -> Subscription:
     present = [each for each in reports if each is not None]
     consumers = max([each.consumers for each in present], default=0)  # a consumer attaches to every partition
-    # Redis keeps a consumer's name after it has gone, so only the leader's codes say whether one is active.
-    stuck = explain([*codes, *(code for each in present for code in each.stuck)], consumers * (kind != "redis"))
+    stuck = explain([*codes, *(code for each in present for code in each.stuck)], consumers)
     backlogs = [each.backlog if each is not None else None for each in reports]
     if len(present) < len(reports):
         return Subscription(name, kind, None, None, None, None, None, None, backlogs, False, stuck, None)

@@ -22,6 +22,9 @@ class Stuck:
     """It is "info" if the messages wait because of a setting or delivery option."""
 
 
+NO_MAJORITY = "no_majority"
+"""A code that accompanies "no_quorum" if the cluster as a whole has no majority."""
+_RECOVER = "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`."
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
@@ -29,7 +32,8 @@ _REASONS = (
     Stuck(
         "no_quorum",
         "No quorum: a majority of a partition's replicas is unreachable.",
-        "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`.",
+        "Start the nodes that `plait cluster status` shows as missing. The cluster still has a majority. "
+        "If they are lost, recreate the queue or topic, which discards all its messages, and replace the nodes.",
     ),
     Stuck(
         "no_leader",
@@ -48,6 +52,11 @@ _REASONS = (
         "no_consumers",
         f"No consumers: messages wait, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
         "Start a consumer.",
+    ),
+    Stuck(
+        "idle_consumers",
+        f"Idle consumers: entries wait, but none of the group's consumers has read for {POLLED_MS // 1000} s.",
+        "Check that they are running. A consumer stays in a Redis group after it disconnects.",
     ),
     Stuck(
         "prefetch_full",
@@ -109,11 +118,14 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
         found -= {"prefetch_full", "rate_limited", "redelivering"}
     if found & {"prefetch_full", "blocked_group"}:
         found.discard("unacknowledged")
-    return [
+    reasons = [
         replace(each, message=f"{each.message} Cause: {causes[each.code]}") if causes[each.code] else each
         for each in _REASONS
         if each.code in found
     ]
+    if NO_MAJORITY in found:
+        return [replace(each, advice=_RECOVER) if each.code == "no_quorum" else each for each in reasons]
+    return reasons
 
 
 def is_paused(topic: Topic) -> bool:

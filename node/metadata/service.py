@@ -208,6 +208,13 @@ class Metadata:
     def unreachable_nodes(self) -> list[int]:
         return [node.node_id for node in self.catalogue.nodes() if not self._peers.is_up(node.node_id)]
 
+    def lacks_quorum(self) -> bool:
+        """Return whether this node cannot reach a majority of the catalogue's voters."""
+        group = self.replica.group
+        if group is None or not group.membership.members():
+            return False
+        return not group.has_quorum(lambda node: node == self.node_id or self._peers.is_up(node))
+
     async def new_producer(self) -> tuple[int, int]:
         """Allocate an unused producer id and return (id, epoch)."""
         async with self._block_lock:

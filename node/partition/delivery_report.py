@@ -120,7 +120,7 @@ async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: 
     stuck = []
     # A blocked read can be older than POLLED_MS, but it leaves no entry unread for that long.
     if unread and (not consumers or min(now_ms - polled_ms, unread_ms) >= POLLED_MS):
-        stuck.append("no_consumers")
+        stuck.append("idle_consumers" if consumers else "no_consumers")
     elif pending and now_ms - max((each.active_ms for each in consumers), default=0) >= UNACKNOWLEDGED_MS:
         stuck.append("unacknowledged")
     return DeliveryReport(unread + pending, pending, 0, len(consumers), age, stuck)

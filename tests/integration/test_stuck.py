@@ -187,7 +187,7 @@ async def test_redis_group_with_a_silent_consumer_and_trimmed_entries(tmp_path):
         async def report(after_s):
             return (await report_redis_groups(partition, partition.group_reads.now_ms() + after_s * 1_000))[b"g"]
 
-        assert [(await report(after_s)).stuck for after_s in (0, 31)] == [[], ["no_consumers"]]
+        assert [(await report(after_s)).stuck for after_s in (0, 31)] == [[], ["idle_consumers"]]
         (described,) = await broker.admin.subscriptions("events").wait()
         assert described.lag_records == (await broker.overview.get().wait()).destinations[0].backlog == 3
         await group.read(GroupRead(b"c", 1))
@@ -232,6 +232,7 @@ async def test_cluster_reports_no_consumers_disk_full_and_no_quorum(tmp_path):
             code, output = await cli(address, "queue", "describe", "jobs")
             assert code != 0
             assert "jobs is stuck. No quorum" in output
+            assert "plait recover" in output
             found = await cluster.node(1).broker.overview.get().wait()
             assert found.missing_nodes == [2, 3]
             assert [each.unavailable_partitions for each in found.destinations] == [1, 3]

@@ -91,13 +91,14 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
 
 
 async def exchanges(call: Call) -> Json:
-    return page_of(call, await call.broker.exchanges.names().wait(), call.env.clock.wall_ms())
+    return page_of(call, await call.broker.exchanges.names(local=True).wait(), call.env.clock.wall_ms())
 
 
 async def exchange(call: Call, name: str) -> Json:
     service = call.broker.exchanges
-    info = await service.describe(name).wait()
-    return asdict(info) | {"bindings": await service.bindings(name).wait() if service.may(name, "read") else None}
+    info = await service.describe(name, local=True).wait()
+    bindings = await service.bindings(name, local=True).wait() if service.may(name, "read") else None
+    return asdict(info) | {"bindings": bindings}
 
 
 def _lists_all_subscriptions(found: Overview) -> bool:

@@ -56,25 +56,25 @@ class SessionExchanges:
         binding = self._authorized(binding)
         return self._broker.exchanges.unbind(self._namespace, binding, client)
 
-    def describe(self, name: str) -> Promise[ExchangeInfo]:
+    def describe(self, name: str, *, local: bool = False) -> Promise[ExchangeInfo]:
         if not self.may(name, *RIGHTS):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
-        return self._broker.exchanges.describe(self._namespace, name)
+        return self._broker.exchanges.describe(self._namespace, name, local)
 
-    def names(self) -> Promise[list[ExchangeInfo]]:
+    def names(self, *, local: bool = False) -> Promise[list[ExchangeInfo]]:
         """List the exchanges on which the user has any right."""
         self._guard.require_login()
-        listed = self._broker.exchanges.names(self._namespace)
+        listed = self._broker.exchanges.names(self._namespace, local)
         return map_result(listed, lambda found: [each for each in found if self.may(each.name, *RIGHTS)])
 
-    def bindings(self, source: str) -> Promise[list[BindingInfo]]:
+    def bindings(self, source: str, *, local: bool = False) -> Promise[list[BindingInfo]]:
         self.require("read", source)
         unqualify = self._guard.names.unqualify
 
         def localized(found: list[BindingInfo]) -> list[BindingInfo]:
             return [replace(b, destination=unqualify(b.destination)) if b.to == "queue" else b for b in found]
 
-        return map_result(self._broker.exchanges.bindings(self._namespace, source), localized)
+        return map_result(self._broker.exchanges.bindings(self._namespace, source, local), localized)
 
     def publish(
         self,

@@ -160,10 +160,14 @@ def test_unavailable_partition_is_named_and_can_be_skipped(tmp_path, cli):
         lost.kill()
         with cluster.native() as client:
             wait_until(lambda: client.diagnose("events"))
+            assert "plait recover" not in str(client.diagnose("events"))
         error = cli("backup", tmp_path / "copy", server=cluster, code=3)
         assert f"partition 1 of 'events' [down: node {lost.node_id} " in error
         assert "--skip-unavailable" in error
         assert "lacks the messages" in cli("backup", tmp_path / "copy", "--skip-unavailable", server=cluster)
+        with cluster.native() as client:  # the advice for a lost partition
+            client.delete("events")
+            client.topic("events", replicas=1).publish(b"x")
     with running_nodes(tmp_path / "new", 1) as cluster:
         output = cli("restore", tmp_path / "copy", server=cluster)
         assert "2 messages" in output
@@ -171,6 +175,16 @@ def test_unavailable_partition_is_named_and_can_be_skipped(tmp_path, cli):
         with cluster.nodes[0].kafka_consumer() as consumer:
             found = consumer.committed([TopicPartition("events", each) for each in range(3)], timeout=30)
         assert [each.offset == 1 for each in found] == [True, False, True]
+
+
+@pytest.mark.verify
+def test_lost_majority_is_named(tmp_path, cli):
+    with running_nodes(tmp_path / "old", 3) as cluster:
+        for node in cluster.nodes[1:]:
+            node.kill()
+        error = cli("backup", tmp_path / "copy", "--skip-unavailable", server=cluster, code=3)
+        assert "cannot skip definitions" in error
+        assert all(f"node {node.node_id} (" in error for node in cluster.nodes[1:])
 
 
 @pytest.mark.verify

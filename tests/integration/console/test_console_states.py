@@ -48,6 +48,19 @@ def test_login_permissions_and_logout(page, tmp_path):
         expect(button(page, "Log in")).to_be_visible()
 
 
+def test_subscription_kind_fits_its_card(page, tmp_path):
+    with running(tmp_path, "--http", "127.0.0.1:0") as broker, plait.blocking.connect(broker.address()) as client:
+        topic = client.topic("events")
+        topic.publish(b"x")
+        with topic.subscribe("audit", from_="beginning") as subscription:
+            next(iter(subscription))
+            subscription.commit()
+        page.set_viewport_size({"width": 1280, "height": 800})
+        page.goto(f"http://{broker.address('http')}/#/topics/events/subscriptions/audit?kind=stream")
+        expect(stat(page, "Kind")).to_have_text("Stream or group")
+        assert stat(page, "Kind").evaluate("value => value.scrollWidth <= value.clientWidth")
+
+
 def test_lost_quorum_and_broker_down(page, tmp_path):
     brokers = Brokers(tmp_path)
     try:

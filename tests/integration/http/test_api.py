@@ -229,6 +229,8 @@ async def test_survivor_explains_a_lost_quorum(tmp_path):
         brokers.kill(3)
         queue = api.get_when("queues/orders", lambda found: "no_quorum" in str(found["stuck"]))
         assert queue["rights"]
+        assert "amq.topic" in [each["name"] for each in api.get("exchanges")["items"]]
+        assert api.get("exchanges/amq.topic")["bindings"] == []
         api.get_when("overview", lambda found: found["missing_nodes"] == [2, 3])
         assert [each["heard"] for each in api.get("nodes")["nodes"]] == [True, False, False]
         assert api.request("POST", "queues/orders/messages", {"value": "x"}).status == 503

@@ -41,7 +41,7 @@ function Details({ path, subscription, points, tab }) {
     ...(subscription.dead_letters ? [["Dead letters waiting", count(subscription.dead_letters), "warning"]] : []),
     ["Consumers", count(subscription.consumers)],
     ["Oldest message", duration(subscription.oldest_age_ms || null)],
-    ["Kind", SUBSCRIPTION_KINDS[kind]],
+    ["Kind", html`<span class="wraps">${SUBSCRIPTION_KINDS[kind]}</span>`],
   ];
   return html`
     <${StuckReasons} reasons=${subscription.stuck} />
