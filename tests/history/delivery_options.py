@@ -126,7 +126,8 @@ class DeliveryLedger(Book):
             letters = [(await each.backlog()).records for each in dead]
             if not backlog.records and not unexplained and not any(letters):
                 return
-            tell(f"{backlog}, {len(unexplained)} of which nothing is known, as {unexplained[:2]}")
+            waiting = f"{backlog}, {sum(letters)} unread dead letters"
+            tell(f"{waiting}, {len(unexplained)} messages unaccounted for, such as {unexplained[:2]}")
 
     async def _read_dead(self, consumer: Consumer, queue: str) -> None:
         """All that there is."""
