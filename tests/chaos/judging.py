@@ -123,6 +123,8 @@ class Judge:
         self._stage, self._told = stage, ""
 
     def _tell(self, what: str) -> None:
+        if what != self._told:  # the event log then shows whether a check that timed out made progress
+            self._events.note("waiting", what[:120])
         self._told = what
 
 
