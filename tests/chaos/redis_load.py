@@ -47,6 +47,7 @@ class RedisLoad:
         self._addresses: Sequence[str] = ()
         self._stop_writing, self._stop = threading.Event(), threading.Event()
         self._writers_ended = [trio.Event(), trio.Event()]
+        self._readers_ended = [trio.Event(), trio.Event(), trio.Event()]
 
     def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
         self._addresses = addresses
@@ -54,7 +55,7 @@ class RedisLoad:
             nursery.start_soon(self._run, self._write, first, self._stop_writing, ended)
         readers = self._follow, partial(self._consume, "one"), partial(self._consume, "two")
         for first, work in enumerate(readers):
-            nursery.start_soon(self._run, work, first, self._stop, trio.Event())
+            nursery.start_soon(self._run, work, first, self._stop, self._readers_ended[first])
 
     async def check(self, tell: Callable[[str], None]) -> None:
         """Stop writing, and compare what each client saw with the final stream. `tell` gets the progress."""
@@ -74,6 +75,8 @@ class RedisLoad:
                 tell(f"the stream has {len(stored)} entries, {pending} of them pending; {seen}")
             await trio.sleep(PAUSE_S)
         self._stop.set()
+        for ended in self._readers_ended:  # deleting the stream would fail a blocked read
+            await ended.wait()
         self._check_stream(stored)
 
     def _check_stream(self, stored: list[Entry]) -> None:

@@ -40,6 +40,7 @@ class SqsLoad:
         self._events = events
         self._stop_sending, self._stop = threading.Event(), threading.Event()
         self._senders_ended: list[trio.Event] = []
+        self._receivers_ended: list[trio.Event] = []
 
     def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
         nursery.start_soon(self._start, nursery, addresses)
@@ -54,6 +55,8 @@ class SqsLoad:
             tell(f"{min(missing)} is lost, as one of {len(missing)} confirmed messages")
             await trio.sleep(PAUSE_S)
         self._stop.set()
+        for ended in self._receivers_ended:  # deleting the queues would fail a waiting poll
+            await ended.wait()
         if unknown := self._received - self.confirmed:
             self._events.break_promise(f"an SQS client received {min(unknown)}, which was never sent")
         if silent := set(self.names) - {name for name, _ in self.confirmed}:
@@ -64,8 +67,7 @@ class SqsLoad:
         for first, (name, work) in enumerate(itertools.product(self.names, (self._send, self._receive))):
             nodes = itertools.islice(itertools.cycle(clients), first, None)
             ended = trio.Event()
-            if work == self._send:
-                self._senders_ended.append(ended)
+            (self._senders_ended if work == self._send else self._receivers_ended).append(ended)
             nursery.start_soon(self._run, work, _Caller(nodes, self._events, self._stop), name, ended)
 
     async def _run(self, work: Callable[..., None], call: _Caller, name: str, ended: trio.Event) -> None:
