@@ -84,6 +84,8 @@ def test_losing_a_node_requeues_the_messages_of_its_channels(nodes):
     channel.basic_ack(2)
     ready(channel)
     follower.process.kill()
+    with other.native() as client:  # the SDK waits through a catalogue election, which would fail a declare
+        client.queue("elected")
     with other.connect() as connection:
         channel = connection.channel()
         wait_until(lambda: ready(channel) == 5)
