@@ -44,13 +44,14 @@ class Topology:
         return spawn_request(self._tasks, "refresh", self._metadata.read_barrier())
 
     def endpoints(self, listener: str) -> list[Endpoint]:
-        """List the live nodes that have a listener, by node id.
+        """List the live and just lost nodes that have a listener, by node id.
 
         A node without a catalogue leader may be cut off. It also lists unreachable nodes, so clients can leave it.
         """
         announcements = self._announcements
         is_connected = announcements.leader(METADATA_GROUP).node_id != 0
-        return self._endpoints(listener, announcements.address if is_connected else announcements.last_address)
+        address_of = announcements.recent_address if is_connected else announcements.last_address
+        return self._endpoints(listener, address_of)
 
     def _endpoints(self, listener: str, address_of: Callable[[int, str], Address | None]) -> list[Endpoint]:
         return [

@@ -26,6 +26,10 @@ CHANNEL = "announce"
 """Peer channel for announcements."""
 TIMEOUT_MS = 2_000
 RETRY_MS = 200
+LISTED_MS = 10_000
+"""How long a lost node stays in the list of brokers. librdkafka 2.16 hangs in `send_offsets_to_transaction` if its
+group coordinator leaves that list before it has looked up the new one.
+"""
 LEADERSHIPS_MAX = 2_000
 """Maximum leaderships in one announcement, which must fit in a request header."""
 
@@ -63,6 +67,7 @@ class Announcements(Actor):
         self.is_starting: Callable[[], bool] = lambda: False
         """Returns whether this node has yet to open its listeners."""
         self._was_starting = False
+        self._listed_until_ns: dict[int, int] = {}  # by node that went down
         self._starting: dict[int, bool] = {}  # by node, as last announced
         peers.serve(CHANNEL, self._on_announcement)
         peers.on_node.append(self._node_changed)
@@ -77,6 +82,11 @@ class Announcements(Actor):
     def address(self, node: int, listener: str) -> Address | None:
         """Return a listener's address, or None if the node is down or has announced no such listener."""
         return self._addresses[node].get(listener) if node in self._current else None
+
+    def recent_address(self, node: int, listener: str) -> Address | None:
+        """Like `address`, but also for a node that went down less than LISTED_MS ago."""
+        is_recent = self.host.clock.monotonic_ns() < self._listed_until_ns.get(node, 0)
+        return self.last_address(node, listener) if is_recent else self.address(node, listener)
 
     def last_address(self, node: int, listener: str) -> Address | None:
         """Like `address`, but also for a node that is down."""
@@ -180,8 +190,9 @@ class Announcements(Actor):
     def _node_changed(self, node: int, up: bool) -> None:
         """Start over with a peer that went down or came up, since it may have restarted with other addresses."""
         self._outboxes.pop(node, None)
-        if not up:
-            self._current.discard(node)
+        if not up and node in self._current:
+            self._current.remove(node)
+            self._listed_until_ns[node] = self.host.clock.monotonic_ns() + LISTED_MS * 1_000_000
         self._schedule()
 
     def _schedule(self, wait_ms: int = 0) -> None:

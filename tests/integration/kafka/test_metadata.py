@@ -137,7 +137,9 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         controller.kill()
         survivor = next(node for node in nodes if node.alive)
         # librdkafka keeps waiting for the controller that its first metadata response names.
-        wait_until(lambda: controller.node_id not in view(survivor.bootstrap, "full")[0])
+        with survivor.raw() as raw:
+            wait_until(lambda: raw.call(METADATA, 12, topics=[]).controller_id != controller.node_id)
+            assert controller.node_id in addresses(raw)  # for ten more seconds
         admin = AdminClient({"bootstrap.servers": survivor.bootstrap, "log_level": 0})
         admin.create_topics([NewTopic("later", 1)])["later"].result(30)
         for old, new in zip(before, wait_until(lambda: agreed("full")), strict=True):
