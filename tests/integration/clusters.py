@@ -275,8 +275,9 @@ async def retrying(ask: Callable[[], Promise[T]]) -> T:
 
 
 def free_port() -> int:
-    """Find an unused port below the ephemeral range."""
-    ports = range(10_000, 32_000)
+    """Find an unused port below the ephemeral range. Each pytest worker has its own share of the ports."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    ports = range(10_000 + worker, 32_000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
     begin = os.getpid() * 97 + next(_TAKEN) * 13
     for step in range(len(ports)):
         port = ports[(begin + step) % len(ports)]
