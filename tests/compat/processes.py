@@ -72,7 +72,8 @@ CURRENT = Version(ROOT)
 
 def extract_release(folder: Path) -> Version:
     packages = ["plait", "replication", "cluster", "node", "gateways"]
-    archive = subprocess.run(["git", "archive", RELEASE, *packages], cwd=ROOT, capture_output=True)
+    checkout = next((each for each in (ROOT, *ROOT.parents) if (each / ".git").exists()), ROOT)  # in build/ too
+    archive = subprocess.run(["git", "archive", RELEASE, *packages], cwd=checkout, capture_output=True)
     assert archive.returncode == 0, f"commit {RELEASE} is needed (git fetch --unshallow): {archive.stderr!r}"
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     return Version(folder)
