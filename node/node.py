@@ -430,7 +430,6 @@ class Node:
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
         )
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
-        self._announcements.is_starting = lambda: self.health.opening_listeners
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed)
         self._leader_balancer = LeaderBalancer(
             host,

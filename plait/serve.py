@@ -329,7 +329,6 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from replication.runtime.real import real_environment
 
     health = Health()
-    health.opening_listeners = True
     _remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
@@ -391,7 +390,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 gateways.append(redis)
                 metrics.sources.append(redis.put_metrics)
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
-            health.opening_listeners = False
+            node.broker.topology.listeners_opened()
             for each in gateways:
                 each.siblings = gateways
                 node.broker.overview.listeners.append(each.list_connections)

@@ -32,6 +32,7 @@ class Topology:
     def __init__(self, metadata: Metadata, tasks: Tasks, announcements: Announcements, store: Store) -> None:
         self.node_id = metadata.node_id
         self.advertise = announcements.advertise
+        self.listeners_opened = announcements.listeners_opened
         self.is_up = announcements.is_up
         self.replicas = metadata.leader_hints.nodes_of
         self._metadata = metadata

@@ -64,11 +64,8 @@ class Announcements(Actor):
         self._leaders = LeaderTable()
         self._outboxes: dict[int, _Outbox] = {}
         self._missing: dict[str, MissingListener] = {}  # by this node's listener
-        self.is_starting: Callable[[], bool] = lambda: False
-        """Returns whether this node has yet to open its listeners."""
-        self._was_starting = False
         self._listed_until_ns: dict[int, int] = {}  # by node that went down
-        self._starting: dict[int, bool] = {}  # by node, as last announced
+        self._starting = {self.node_id: True}  # by node: whether it has yet to open its listeners
         peers.serve(CHANNEL, self._on_announcement)
         peers.on_node.append(self._node_changed)
 
@@ -76,6 +73,12 @@ class Announcements(Actor):
         """Announce the address at which clients reach one of this node's listeners."""
         self._addresses[self.node_id][listener] = address
         self._missing[listener] = MissingListener(listener)
+        self._outboxes.clear()
+        self._schedule()
+
+    def listeners_opened(self) -> None:
+        """Announce that this node has opened all its listeners, so peers can warn about those it lacks."""
+        self._starting[self.node_id] = False
         self._outboxes.clear()
         self._schedule()
 
@@ -125,11 +128,6 @@ class Announcements(Actor):
         if self._catalogue.features < ACCOUNTING_FEATURE:
             self._schedule(TIMEOUT_MS)
             return
-        if self._was_starting != self.is_starting():
-            self._was_starting = self.is_starting()
-            self._outboxes.clear()
-        if self._was_starting:
-            self._schedule(RETRY_MS)
         for node in self._peers.nodes_up():
             outbox = self._outboxes.get(node)
             if outbox is None:
@@ -161,7 +159,7 @@ class Announcements(Actor):
         outbox.due, outbox.in_flight = bool(outbox.groups), True
         addresses = [[name, *address] for name, address in self._addresses[self.node_id].items()]
         leaderships = [[group, self._led[group]] for group in groups if group in self._led]
-        head = [addresses, leaderships, node not in self._current, self._was_starting]
+        head = [addresses, leaderships, node not in self._current, self._starting[self.node_id]]
         self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
 
     def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:

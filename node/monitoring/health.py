@@ -30,8 +30,6 @@ class Health:
         self.store: Store | None = None
         self.peers: Peers | None = None
         self.metadata: Metadata | None = None
-        self.opening_listeners = False
-        """Whether `plait serve` has yet to open the client listeners."""
         self.catching_up = ""
         """Why the replicas have not caught up since startup. Empty once they have."""
 
