@@ -264,19 +264,25 @@ class PartitionAdmission:
 
     def resource_refusal(self) -> Refuse | None:
         """Return the refusal for data that no queue limit applies to, if disk space or memory is short."""
-        node = self._node
-        if node.storage in ("low", "critical"):
-            return Refuse("storage_full", STORAGE_FULL_RETRY_MS)
-        if node.peer_disk_pressure and self._replicas_storage() in ("low", "critical"):
-            return Refuse("replicas_full", STORAGE_FULL_RETRY_MS)
-        if node.storage == "busy" or node.memory_percent >= 100:
-            return Refuse("storage_busy" if node.storage == "busy" else "memory", NODE_RETRY_MS)
-        return None
+        reason = self._scarce_resource(Backlog(0, 0))
+        if reason is None:
+            return None
+        return Refuse(reason, STORAGE_FULL_RETRY_MS if reason in STORAGE_REASONS else NODE_RETRY_MS)
 
     # Limit checks
 
     def _blocked(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Reason | None:
         """Return the limit that blocks a publish, ignoring queue order, or None if the publish fits."""
+        if reason := self._scarce_resource(backlog):
+            return reason
+        if self._rate_wait_ns(now_ns) > 0:
+            return "rate"
+        if self.limits_backlog and not self.limits.evicts and self._excess(records, size_bytes, backlog) != (0, 0):
+            return "backlog"
+        return self._in_flight.blocks(size_bytes)
+
+    def _scarce_resource(self, backlog: Backlog) -> Reason | None:
+        """Return the shortage of disk or memory that blocks writes, if there is one."""
         node = self._node
         if node.peer_disk_pressure and self._disk_blocks(self._replicas_storage(), backlog):
             return "replicas_full"
@@ -285,13 +291,7 @@ class PartitionAdmission:
                 return "storage_busy"
             if self._disk_blocks(node.storage, backlog):
                 return "storage_full"
-        if node.memory_percent >= 100:
-            return "memory"
-        if self._rate_wait_ns(now_ns) > 0:
-            return "rate"
-        if self.limits_backlog and not self.limits.evicts and self._excess(records, size_bytes, backlog) != (0, 0):
-            return "backlog"
-        return self._in_flight.blocks(size_bytes)
+        return "memory" if node.memory_percent >= 100 else None
 
     def lacks_disk_space(self, backlog: Backlog) -> bool:
         """Return whether publishes are refused because no majority of the replicas has space."""
