@@ -252,18 +252,20 @@ def test_a_rebalance_continues_through_the_loss_of_each_node(cluster, name):
         with near.raw() as first, far.raw() as second:
             group = f"{name}-{victim.node_id}"
             groups = [Member(first, f"{group}-{number}") for number in range(6)]
+            # Version 3 joins in one request. An issued member id is lost if the coordinator moves back to a
+            # restarted node between the two requests of later versions.
             for each in groups:
-                each.join()
-                each.sync({each: b"kept"})
+                assert each.join(3).error_code == Code.NONE
+                assert each.sync({each: b"kept"}).error_code == Code.NONE
             leader, follower = groups[0], Member(second, groups[0].group)
-            follower.start_join()
+            follower.start_join(3)
             leader.await_rebalance()
             victim.kill()
             for each in groups[1:]:
                 wait_until(lambda each=each: each.heartbeat() == Code.NONE)
                 assert each.sync().assignment == b"kept"
             assert len(leader.join().members) == 2
-            assert follower.finish_join().generation_id == leader.generation
+            assert follower.finish_join(3).generation_id == leader.generation
             # A coordinator that moves between the two requests is listed twice or not at all, as in Kafka.
             names = [each.group for each in groups]
             wait_until(lambda group=group, names=names: listed(group, first, second) == names)
