@@ -177,7 +177,7 @@ async def test_a_trace_says_where_a_shared_subscription_sent_its_dead_letters(pl
 
 
 def test_blocking_client_can_browse(plait_broker: PlaitBroker) -> None:
-    with plait.blocking.connect(plait_broker.address) as client:
+    with plait_broker.connect_blocking() as client:
         topic = client.topic("blocking-events")
         topic.create_subscription("billing")
         topic.publish(b"one")

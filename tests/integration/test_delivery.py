@@ -251,7 +251,7 @@ async def test_request_reply(plait_broker: PlaitBroker) -> None:
 
 
 def test_blocking_client_supports_delivery_options(plait_broker: PlaitBroker) -> None:
-    with plait.blocking.connect(plait_broker.address) as client:
+    with plait_broker.connect_blocking() as client:
         client.queue("dead")
         queue = client.queue("orders", dead_letter="dead")
         with queue.producer() as producer:

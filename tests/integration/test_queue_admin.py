@@ -103,7 +103,7 @@ async def test_only_queues_are_purged(plait_broker: PlaitBroker) -> None:
 
 
 def test_blocking_client_supports_queue_administration(plait_broker: PlaitBroker) -> None:
-    with plait.blocking.connect(plait_broker.address) as client:
+    with plait_broker.connect_blocking() as client:
         queue = client.queue("blocking-acts")
         queue.publish_many([b"1", b"2", b"3", b"4"])
         with queue.consume(prefetch=3) as consumer:

@@ -16,7 +16,7 @@ import redis
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import plait
-from plait.pytest_plugin import PlaitBroker
+from plait.pytest_plugin import PlaitBroker, _clean_up
 from tests.sampling import sampled
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,6 +33,12 @@ def test_crashes(plait_broker_process, plait_broker):
         file.write(str(plait_broker_process.process.pid))
     {end}
 """
+
+
+@pytest.fixture(scope="module", autouse=True)
+def without_leftovers(plait_broker_process):
+    """Delete what other modules created outside their tests' namespaces."""
+    _clean_up(plait_broker_process.address, "")
 
 
 def test_each_test_gets_an_empty_namespace(plait_broker: PlaitBroker) -> None:
