@@ -1,6 +1,8 @@
 """The Kafka load of one round: an idempotent confluent-kafka producer, and a consumer for each group protocol.
 
 Every confirmed record must reach both consumers, at the offset that the producer was told and at no other.
+librdkafka reports no offset for a batch that timed out if the next batch succeeds. Such a record must still reach
+both consumers, at one offset.
 """
 
 from __future__ import annotations
@@ -21,8 +23,8 @@ PAUSE_S = 0.05
 PROTOCOLS = ("classic", "consumer")
 KAFKA_PARTITIONS = 3
 
-Position = tuple[int, int]
-"""A partition and an offset."""
+Position = tuple[int, int | None]
+"""A partition and an offset, if it is known."""
 
 
 class KafkaLoad:
@@ -48,12 +50,16 @@ class KafkaLoad:
         self._stop_producing.set()
         tell("the producer waits for responses")
         await self._flushed.wait()
-        confirmed = set(self.confirmed.items())
+        confirmed = self.confirmed
         for protocol, received in self._received.items():
-            while missing := confirmed - received:
-                tell(f"{min(missing)} is lost for the {protocol} group, as one of {len(missing)} records")
+            while missing := confirmed.keys() - {value for value, _ in received.copy()}:
+                tell(f"{min(missing)!r} is lost for the {protocol} group, as one of {len(missing)} records")
                 await trio.sleep(PAUSE_S)
-            if extra := received - confirmed:
+            for value, position in received.copy():
+                if confirmed.get(value) == (position[0], None):
+                    self._events.reached("Kafka record confirmed without an offset")
+                    confirmed[value] = position
+            if extra := received - set(confirmed.items()):
                 self._events.break_promise(f"a Kafka record stands at an unconfirmed offset: {min(extra)}")
         self._stop_consuming.set()
         if self._failed:
