@@ -43,7 +43,7 @@ MUTANTS = (
         workload="compaction",
     ),
     Mutant(
-        "what is not decided replaces others",
+        "compaction uses uncommitted records",
         (),
         "Compaction goes by records of a transaction that may be given up.",
         (edit(LogCleaner._cleanable_end, (NO_LAG + "state.last_stable_offset", NO_LAG + "state.next_offset")),),

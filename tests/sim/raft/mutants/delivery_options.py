@@ -43,7 +43,7 @@ MUTANTS = (
         workload="wishes",
     ),
     Mutant(
-        "what somebody holds expires",
+        "a leased message expires",
         (),
         "A message that is leased is given up when its time is over, and may be acknowledged as well.",
         (

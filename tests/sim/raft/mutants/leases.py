@@ -61,7 +61,7 @@ MUTANTS = (
         workload="wishes",
     ),
     Mutant(
-        "what comes back goes behind the others",
+        "a requeued message loses its position",
         (),
         "A message that is returned loses its place to those that were never delivered.",
         (
