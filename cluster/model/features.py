@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from plait.wire.errors import Unavailable
 
-FEATURES = 6
+FEATURES = 7
 """The highest level this version supports. New commands and command fields need a new level.
 
 1: joining nodes, placement and reassignment.
@@ -17,6 +17,7 @@ FEATURES = 6
 4: delivery options (delay, TTL, priority, message groups, deduplication) and queue delivery rules.
 5: browsing, claiming, purging, shared subscriptions, transactions and compaction.
 6: uncounted requeues, discard counters, flow control in bytes, and batches over 16 MiB decompressed.
+7: the original brokers' rules for queue length, priorities, compaction and publish order.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""
@@ -32,6 +33,8 @@ ACCOUNTING_FEATURE = 6
 """The first feature level that counts discarded messages and can requeue without raising the delivery count."""
 AUTHENTICATION_FEATURE = 6
 """The first feature level with logins."""
+PARITY_FEATURE = 7
+"""The first feature level with the original brokers' rules for full queues, priorities, compaction and order."""
 ACTIVATION_FEATURE = 5
 """From this feature level on, the cluster must commit ActivateFeatures before it uses a level."""
 
@@ -42,6 +45,7 @@ _DESCRIPTIONS = {
     ATTRIBUTES_FEATURE: "messages with a delay, TTL, priority, group or deduplication id",
     EXTENDED_OPERATIONS_FEATURE: "this queue or topic operation",
     ACCOUNTING_FEATURE: "feature level 6",
+    PARITY_FEATURE: "feature level 7",
 }
 
 
