@@ -125,9 +125,9 @@ def read_amqp(addresses: list[str]) -> Iterator[Event]:
             channel = connection.channel()
             channel.basic_qos(prefetch_count=CHUNK_EVENTS)
             for method, properties, body in channel.consume(TOPIC, arguments={"x-stream-offset": offset}):
-                offset = properties.headers["x-stream-offset"] + 1
-                channel.basic_ack(method.delivery_tag)
                 yield properties.headers["event-id"], body
+                offset = properties.headers["x-stream-offset"] + 1  # only after the event has been handled
+                channel.basic_ack(method.delivery_tag)
         time.sleep(RECONNECT_S)
 
 
@@ -160,8 +160,8 @@ def read_redis(addresses: list[str]) -> Iterator[Event]:
             while True:
                 for _, entries in client.xread({TOPIC: last_id}, count=CHUNK_EVENTS, block=1_000):
                     for entry_id, fields in entries:
-                        last_id = entry_id
                         yield fields[b"event-id"].decode(), fields[b"data"]
+                        last_id = entry_id
         time.sleep(RECONNECT_S)
 
 
