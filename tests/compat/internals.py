@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 
 from cluster.consumer_groups import commands as group_commands
-from cluster.model import commands
+from cluster.model import commands, features
 from cluster.model.nodes import Node
 from cluster.transactions import commands as transaction_commands
 from cluster.transactions.table import Decision, Outcome
@@ -19,6 +19,8 @@ from node.rpc.registry import RPC_TYPES
 from plait.wire.frames import FrameReader
 from plait.wire.layouts import REQUESTS
 from replication.peers import codec, protocol
+
+FEATURES = features.FEATURES
 
 
 def field_orders() -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""Run brokers and client programs from this checkout or from the released commit."""
+"""Run brokers and client programs from this checkout or from a released commit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-RELEASE = "bf10a36"
+RELEASES = ("bf10a36", "e57d41de")
+"""The released commits, oldest first."""
 ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
 TIMEOUT_S = 120
@@ -70,11 +71,11 @@ class Version:
 CURRENT = Version(ROOT)
 
 
-def extract_release(folder: Path) -> Version:
+def extract_release(folder: Path, commit: str = RELEASES[-1]) -> Version:
     packages = ["plait", "replication", "cluster", "node", "gateways"]
     checkout = next((each for each in (ROOT, *ROOT.parents) if (each / ".git").exists()), ROOT)  # in build/ too
-    archive = subprocess.run(["git", "archive", RELEASE, *packages], cwd=checkout, capture_output=True)
-    assert archive.returncode == 0, f"commit {RELEASE} is needed (git fetch --unshallow): {archive.stderr!r}"
+    archive = subprocess.run(["git", "archive", commit, *packages], cwd=checkout, capture_output=True)
+    assert archive.returncode == 0, f"commit {commit} is needed (git fetch --unshallow): {archive.stderr!r}"
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     return Version(folder)
 

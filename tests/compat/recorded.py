@@ -1,4 +1,4 @@
-"""Load what was recorded from the release and compare it with the present. Additions are always allowed."""
+"""Load what was recorded from the releases and compare it with the present. Additions are always allowed."""
 
 from __future__ import annotations
 
@@ -17,12 +17,21 @@ NAMESPACES = ("flushed", "wal")
 ANY = "<any>"
 
 
-def load(name: str):
-    return json.loads((FIXTURES / f"{name}.json").read_text())
+def load(release: str, name: str):
+    return json.loads((FIXTURES / release / f"{name}.json").read_text())
 
 
-def unpack_data(folder: Path) -> Path:
-    with tarfile.open(FIXTURES / "data.tar.xz") as archive:
+def pack_data(folder: Path, release: str, name: str = "data") -> None:
+    with tarfile.open(FIXTURES / release / f"{name}.tar.xz", "w:xz") as archive:
+        for path in sorted(filter(Path.is_file, (folder / "data").rglob("*"))):
+            member = tarfile.TarInfo(str(path.relative_to(folder)))
+            member.size = path.stat().st_size
+            with path.open("rb") as file:
+                archive.addfile(member, file)
+
+
+def unpack_data(folder: Path, release: str, name: str = "data") -> Path:
+    with tarfile.open(FIXTURES / release / f"{name}.tar.xz") as archive:
         for member in filter(tarfile.TarInfo.isfile, archive):
             (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
             (folder / member.name).write_bytes(archive.extractfile(member).read())

@@ -21,10 +21,14 @@ LOG_LEVELS = {"debug", "info", "warning", "error", "exception", "critical"}
 def parameters(function) -> list[str]:
     """Describe each parameter as "KIND name" or "KIND name=default"."""
     return [
-        f"{each.kind.name} {each.name}" + ("" if each.default is each.empty else f"={each.default!r}")
+        f"{each.kind.name} {each.name}" + ("" if each.default is each.empty else f"={_text(each.default)}")
         for each in inspect.signature(function).parameters.values()
         if each.name != "self"
     ]
+
+
+def _text(value: object) -> str:
+    return re.sub(r" at 0x[0-9a-f]+", "", repr(value))
 
 
 def members(cls: type) -> dict[str, object]:

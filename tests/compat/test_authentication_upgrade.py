@@ -1,4 +1,4 @@
-"""Authentication with released nodes and clients."""
+"""Authentication with nodes and clients of the release that has no logins."""
 
 import pytest
 
@@ -10,7 +10,7 @@ pytestmark = pytest.mark.verify
 
 
 def test_node_with_the_flag_serves_nobody_until_all_nodes_are_upgraded(tmp_path_factory, tmp_path):
-    release = extract_release(tmp_path_factory.mktemp("release"))
+    release = extract_release(tmp_path_factory.mktemp("release"), "bf10a36")
     (tmp_path / "password").write_text("pencil")
 
     def names(broker, **options):

@@ -1,28 +1,31 @@
-"""A data directory that the release left behind when it was killed opens with all its state."""
+"""A data directory that a release left behind when it was killed opens with all its state."""
 
 from __future__ import annotations
 
+import pytest
+
 from tests.compat import outputs, scenario
-from tests.compat.processes import CURRENT, Broker, wait_until
+from tests.compat.processes import CURRENT, RELEASES, Broker, wait_until
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, differences, load, missing, unpack_data
 
-RECORDED = load("data")
+pytestmark = pytest.mark.parametrize("release", RELEASES)
 PUBLISH, END_TRANSACTION = 21, 74
 
 
-def test_state_outputs_and_metrics_match_the_release(tmp_path):
-    with Broker(CURRENT.at(REOPENED_AT_S), unpack_data(tmp_path)) as broker:
+def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
+    recorded = load(release, "data")
+    with Broker(CURRENT.at(REOPENED_AT_S), unpack_data(tmp_path, release)) as broker:
         for namespace in NAMESPACES:
             state = outputs.stored_state(broker.address, namespace)
-            assert list(differences(RECORDED[namespace], state, namespace)) == []
-        assert missing(RECORDED["keys"], outputs.output_keys(broker)) == []
-        assert missing(RECORDED["metrics"], outputs.metrics(broker)) == []
+            assert list(differences(recorded[namespace], state, namespace)) == []
+        assert missing(recorded["keys"], outputs.output_keys(broker)) == []
+        assert missing(recorded["metrics"], outputs.metrics(broker)) == []
         assert broker.logged_errors() == []
 
 
-def test_clients_continue_after_the_upgrade_and_another_restart(tmp_path):
+def test_clients_continue_after_the_upgrade_and_another_restart(tmp_path, release):
     version = CURRENT.at(REOPENED_AT_S)
-    released_wal = min(unpack_data(tmp_path).glob("data/wal/*.wal"))
+    released_wal = min(unpack_data(tmp_path, release).glob("data/wal/*.wal"))
     with Broker(version, tmp_path, storage_wal_file_bytes="1MiB") as broker:
         with scenario.client_of(broker.address) as client:
             for _ in range(8):
@@ -31,12 +34,11 @@ def test_clients_continue_after_the_upgrade_and_another_restart(tmp_path):
         broker.stop()
         broker.start(version)
         for namespace in NAMESPACES:
-            check_clients_continue(broker.address, namespace)
+            check_clients_continue(broker.address, namespace, load(release, "data")["clients"][namespace])
         assert broker.logged_errors() == []
 
 
-def check_clients_continue(address: str, namespace: str) -> None:
-    saved = RECORDED["clients"][namespace]
+def check_clients_continue(address: str, namespace: str, saved: dict) -> None:
     with scenario.client_of(address, namespace) as client:
         scenario.check(client)
         assert scenario.take(client.queue("leased").consume(), 1) == [b"leased"]
@@ -53,8 +55,8 @@ def check_clients_continue(address: str, namespace: str) -> None:
             assert next(subscription).offset == 1
 
 
-def test_stored_deadlines_fire_ten_years_later(tmp_path):
-    with Broker(CURRENT.at(REOPENED_AT_S + 3650 * scenario.DAY_S), unpack_data(tmp_path)) as broker:
+def test_stored_deadlines_fire_ten_years_later(tmp_path, release):
+    with Broker(CURRENT.at(REOPENED_AT_S + 3650 * scenario.DAY_S), unpack_data(tmp_path, release)) as broker:
         for namespace in NAMESPACES:
             with scenario.client_of(broker.address, namespace) as client:
                 scenario.check_permanent(client)

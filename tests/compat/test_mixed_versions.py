@@ -8,7 +8,8 @@ from subprocess import PIPE, Popen
 
 import pytest
 
-from tests.compat.processes import CURRENT, TIMEOUT_S, Broker, Version, extract_release, wait_until
+from tests.compat.internals import FEATURES
+from tests.compat.processes import CURRENT, RELEASES, TIMEOUT_S, Broker, Version, extract_release, wait_until
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
 from tests.integration.brokers import page
@@ -17,9 +18,9 @@ pytestmark = pytest.mark.verify
 SCENARIO = "tests.compat.scenario"
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory) -> Version:
-    return extract_release(tmp_path_factory.mktemp("release"))
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request, tmp_path_factory) -> Version:
+    return extract_release(tmp_path_factory.mktemp("release"), request.param)
 
 
 def test_released_sdk_with_current_broker(release, tmp_path):
@@ -95,7 +96,7 @@ def test_rolling_upgrade_under_load(release, tmp_path):
 
         third.stop()
         third.start(release)
-        with pytest.raises(AssertionError, match="but the cluster uses 6"):  # too late for a rollback
+        with pytest.raises(AssertionError, match=f"but the cluster uses {FEATURES}"):  # too late for a rollback
             third.ready()
         third.start(CURRENT)
         wait_until(partial(is_ready, third), "/readyz")

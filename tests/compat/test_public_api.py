@@ -1,4 +1,4 @@
-"""The public names of the release still exist and accept the same calls."""
+"""The public names of the releases still exist and accept the same calls."""
 
 from __future__ import annotations
 
@@ -10,22 +10,32 @@ import pytest
 
 import plait
 from tests.compat import surface
+from tests.compat.processes import RELEASES
 from tests.compat.recorded import accepts_old_calls, differences, load, missing
 
-API = load("api")
+APIS = {release: load(release, "api") for release in RELEASES}
 
 
-def test_modules_keep_their_exports():
-    for name, exports in API["exports"].items():
+@pytest.fixture(params=RELEASES)
+def api(request):
+    return APIS[request.param]
+
+
+def each_of(section: str) -> list[tuple[str, str]]:
+    return [(release, key) for release in RELEASES for key in APIS[release][section]]
+
+
+def test_modules_keep_their_exports(api):
+    for name, exports in api["exports"].items():
         module = import_module(name)
         assert [export for export in exports if not hasattr(module, export)] == [], name
-    assert set(API["exports"]["plait"]) <= set(plait.__all__)
+    assert set(api["exports"]["plait"]) <= set(plait.__all__)
 
 
-@pytest.mark.parametrize("path", API["classes"])
-def test_class_keeps_its_module_members_and_signatures(path):
+@pytest.mark.parametrize(("release", "path"), each_of("classes"))
+def test_class_keeps_its_module_members_and_signatures(release, path):
     members = surface.members(resolve_name(path))
-    for name, old in API["classes"][path].items():
+    for name, old in APIS[release]["classes"][path].items():
         assert name in members
         new = members[name]
         if "attribute" in (old, new):
@@ -35,25 +45,30 @@ def test_class_keeps_its_module_members_and_signatures(path):
             assert accepts_old_calls(old["parameters"], new["parameters"]), name
 
 
-def test_subscribe_keeps_its_options():
-    for old in API["overloads"]:
+def test_subscribe_keeps_its_options(api):
+    for old in api["overloads"]:
         assert any(accepts_old_calls(old, new) for new in surface.subscribe_overloads()), old
 
 
-def test_commands_keep_their_flags_and_arguments():
+def test_commands_keep_their_flags_and_arguments(api):
     commands = surface.commands()
-    assert set(API["commands"]) <= set(commands)
-    for name, old in API["commands"].items():
+    assert set(api["commands"]) <= set(commands)
+    for name, old in api["commands"].items():
         assert set(old["flags"]) <= set(commands[name]["flags"]), name
         assert set(old["positional"]) <= set(commands[name]["positional"]), name
         assert commands[name]["required"] <= old["required"], name
 
 
-@pytest.mark.parametrize("key", API["settings"])
-def test_setting_is_read_from_its_flag_variable_and_file_key(key, tmp_path):
-    flag, variable = API["settings"][key]
+@pytest.mark.parametrize(("release", "key"), each_of("settings"))
+def test_setting_is_read_from_its_flag_variable_and_file_key(release, key, tmp_path):
+    flag, variable = APIS[release]["settings"][key]
     samples = {
-        "insecure": True,
+        **dict.fromkeys(("insecure", "all_protocols", "reset_admin_password"), True),
+        "kafka_auto_create_topics": False,
+        "console": "off",
+        **dict.fromkeys(("amqp_consumer_timeout_s", "heartbeat_timeout_s", "kafka_default_partitions"), 7),
+        "peer_tls_mode": "prefer",
+        "tls_client_auth": "optional",
         "log.format": "json",
         "log.level": "debug",
         "dead_after_s": 7,
@@ -73,15 +88,15 @@ def test_setting_is_read_from_its_flag_variable_and_file_key(key, tmp_path):
         assert reduce(getattr, key.split("."), settings) == value
 
 
-def test_errors_keep_their_codes_and_details():
-    assert list(differences(API["errors"], surface.errors())) == []
-    assert missing(API["error details"], surface.error_details()) == []
+def test_errors_keep_their_codes_and_details(api):
+    assert list(differences(api["errors"], surface.errors())) == []
+    assert missing(api["error details"], surface.error_details()) == []
 
 
-def test_log_events_keep_their_texts_and_fields():
-    assert missing(API["log events"], surface.log_events()) == []
+def test_log_events_keep_their_texts_and_fields(api):
+    assert missing(api["log events"], surface.log_events()) == []
 
 
-@pytest.mark.parametrize("kind", API["strings"])
-def test_fixed_strings_are_still_in_the_source(kind):
-    assert set(API["strings"][kind]) - surface.strings(surface.syntax_nodes()) == set()
+@pytest.mark.parametrize(("release", "kind"), each_of("strings"))
+def test_fixed_strings_are_still_in_the_source(release, kind):
+    assert set(APIS[release]["strings"][kind]) - surface.strings(surface.syntax_nodes()) == set()

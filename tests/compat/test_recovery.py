@@ -7,13 +7,14 @@ import json
 import pytest
 
 from tests.compat import scenario
-from tests.compat.processes import CURRENT, Broker
+from tests.compat.processes import CURRENT, RELEASES, Broker
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, unpack_data
 
 
 @pytest.mark.verify
-def test_recovery_keeps_all_state_and_aborts_the_open_transaction(tmp_path):
-    data = unpack_data(tmp_path) / "data"
+@pytest.mark.parametrize("release", RELEASES)
+def test_recovery_keeps_all_state_and_aborts_the_open_transaction(tmp_path, release):
+    data = unpack_data(tmp_path, release) / "data"
     for name in ("node.a", "node.b"):
         (data / name).unlink()
     report = json.loads(CURRENT.run("plait", "recover", "--data", data, "--yes", "--json", "--skip-peer-check"))

@@ -9,7 +9,7 @@ from itertools import islice
 import pytest
 
 from plait import NotFound
-from tests.compat.processes import CURRENT, TIMEOUT_S, Broker, extract_release, wait_until
+from tests.compat.processes import CURRENT, RELEASES, TIMEOUT_S, Broker, extract_release, wait_until
 from tests.compat.scenario import client_of, read, take
 from tests.compat.three_nodes import three_nodes
 from tests.integration.clusters import free_port
@@ -32,9 +32,9 @@ def is_replicated(client) -> bool:
 
 
 @pytest.mark.verify
-@pytest.mark.parametrize("release", [False, True], ids=["current", "release"])
+@pytest.mark.parametrize("release", ["current", *RELEASES])
 def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_path, release):
-    version = extract_release(tmp_path) if release else CURRENT
+    version = CURRENT if release == "current" else extract_release(tmp_path, release)
     folder = tmp_path / "node-2"
     with three_nodes(version, tmp_path) as (first, survivor, third):
         addresses = survivor.ready() | {"peer": survivor.settings["peer"]}

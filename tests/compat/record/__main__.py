@@ -1,7 +1,7 @@
-"""Write the fixtures by running the released code: python -m tests.compat.record [data] [api] [peers]
+"""Write the fixtures of the newest release by running it: python -m tests.compat.record [PART...]
 
-The modules of this package import the release's internals, so they keep the release's names after a rename.
-Recording `peers` also needs the first version of tests/compat/internals.py, which has those names.
+The modules of this package import that release's internals, so they keep its names after a rename. Recording
+`peers` also needs a version of tests/compat/internals.py that has those names.
 """
 
 import json
@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.compat.processes import FIXTURES, extract_release
+from tests.compat.processes import FIXTURES, RELEASES, extract_release
 from tests.compat.recorded import WRITTEN_AT_S
 
 
@@ -22,7 +22,9 @@ def formatted(value, depth: int) -> str:
     return "{\n" + re.sub("(?m)^", " ", lines) + "\n}"
 
 
-for name in sys.argv[1:] or ("data", "api", "peers"):
+for name in sys.argv[1:] or ("data", "gateways", "api", "peers"):
     with TemporaryDirectory() as folder:
         output = extract_release(Path(folder)).at(WRITTEN_AT_S).run(f"tests.compat.record.{name}", folder)
-    (FIXTURES / f"{name}.json").write_text(formatted(json.loads(output), 3 if name == "api" else 2) + "\n")
+    (FIXTURES / RELEASES[-1] / f"{name}.json").write_text(
+        formatted(json.loads(output), 3 if name == "api" else 2) + "\n"
+    )

@@ -7,8 +7,8 @@ import json
 from typing import get_args
 
 import plait
-from cluster.outcomes import Reason
-from cluster.transactions import FENCED
+from cluster.admission.outcomes import Reason
+from cluster.transactions.table import FENCED
 from plait import blocking, pytest_plugin, settings
 from plait.client.delivery import DeliveryOptions
 from plait.client.sharing import SharedOptions
@@ -34,9 +34,9 @@ def public_members(cls: type) -> dict:
 classes = [getattr(plait, name) for name in plait.__all__]
 classes += [DeliveryOptions, SharedOptions, deaths.Death, delivery.Delivery]
 classes += [settings.Settings, settings.Storage, settings.Log]
-for module in (blocking, pytest_plugin):
-    defined = inspect.getmembers(module, inspect.isclass)
-    classes += [cls for name, cls in defined if name[0] != "_" and cls.__module__ == module.__name__]
+classes += [getattr(blocking, name) for name in blocking.__all__]
+defined = inspect.getmembers(pytest_plugin, inspect.isclass)
+classes += [cls for name, cls in defined if name[0] != "_" and cls.__module__ == pytest_plugin.__name__]
 
 nodes = surface.syntax_nodes()
 reasons = [
@@ -53,10 +53,12 @@ channels = [
     "space",
     "status",
     "snapshot",
+    *("catch-up", "catalogue-version", "pubsub", "replies", "overview", "announce"),
 ]
 api = {
     "exports": {
         "plait": plait.__all__,
+        "plait.blocking": blocking.__all__,
         "plait.wire": [],
         "plait.version": ["__version__"],
         "plait.cli.main": ["main"],

@@ -3,14 +3,13 @@
 import json
 import os
 import sys
-import tarfile
 import traceback
 from pathlib import Path
 
 from plait.wire.builder import encode_batch
 from tests.compat import outputs, scenario
-from tests.compat.processes import FIXTURES, Broker, Version, wait_until
-from tests.compat.recorded import ANY, NAMESPACES, REOPENED_AT_S, WRITTEN_AT_S, unpack_data
+from tests.compat.processes import RELEASES, Broker, Version, wait_until
+from tests.compat.recorded import ANY, NAMESPACES, REOPENED_AT_S, WRITTEN_AT_S, pack_data, unpack_data
 
 VARYING = {"dead_letters_problem", "description", "over"}
 """Keys whose values are prose or depend on timing."""
@@ -40,7 +39,7 @@ def write(address: str, namespace: str) -> dict:
     transaction.publish(client.topic("uncommitted"), b"uncommitted")
     transaction.ack(next(keep_open(client.queue("locked").consume())))
     transaction.commit_position(staged)
-    transaction._portal.call(transaction._inner._bring)  # everything but the commit
+    transaction._portal.call(transaction._inner._prepare)  # everything but the commit
 
     client.topic("idempotent")
     producer_id, epoch = outputs.request(address, namespace, [20, 2])
@@ -65,12 +64,7 @@ def write_directory(release: Version, folder: Path) -> dict:
         client.change_cluster_settings({"dead_after_s": 600})
         clients["wal"] = write(broker.address, "wal")
     assert snapshots == set(data.glob("snapshots/*")), "the second namespace must stay in the WAL"
-    with tarfile.open(FIXTURES / "data.tar.xz", "w:xz") as archive:
-        for path in sorted(filter(Path.is_file, data.rglob("*"))):
-            member = tarfile.TarInfo(str(path.relative_to(folder)))
-            member.size = path.stat().st_size
-            with path.open("rb") as file:
-                archive.addfile(member, file)
+    pack_data(folder, RELEASES[-1])
     return clients
 
 
@@ -83,7 +77,7 @@ def masked(value):
 def record(folder: Path) -> dict:
     release = Version(folder)
     found = {"clients": write_directory(release, folder / "written")}
-    with Broker(release.at(REOPENED_AT_S), unpack_data(folder / "reopened")) as broker:
+    with Broker(release.at(REOPENED_AT_S), unpack_data(folder / "reopened", RELEASES[-1])) as broker:
         found |= {namespace: masked(outputs.stored_state(broker.address, namespace)) for namespace in NAMESPACES}
         return found | {"keys": outputs.output_keys(broker), "metrics": outputs.metrics(broker)}
 

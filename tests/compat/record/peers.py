@@ -6,7 +6,7 @@ from pathlib import Path
 
 import cbor2
 
-from node.door import Door
+from node.routing.rpc_server import RpcServer
 from replication.peers import protocol
 from tests.compat import internals, scenario
 from tests.compat.processes import Version
@@ -15,7 +15,7 @@ from tests.compat.three_nodes import three_nodes
 
 def capture(path: str) -> None:
     """Make this broker process append its peer traffic to a file."""
-    seal, encode_word, serve = protocol.seal, protocol.encode_word, Door._serve
+    seal, encode_handshake, serve = protocol.seal, protocol.encode_handshake, RpcServer._serve
 
     def save(section, name, data):
         with open(path, "a") as file:
@@ -23,15 +23,15 @@ def capture(path: str) -> None:
 
     def saving_seal(kind, words, parts=()):
         frame = seal(kind, words, parts)
-        if kind == protocol.CONTROL_WORDS and len(frame) < 2000:
+        if kind == protocol.CONTROL_FRAME and len(frame) < 2000:
             for row in words[1:]:
                 save("frames", f"raft message {row[0]}" + " with entries" * bool(row[0] == 3 and row[-1]), frame)
         return frame
 
-    def saving_encode_word(word):
+    def saving_encode_handshake(word):
         if word[0] in (protocol.HELLO, protocol.WELCOME):
-            save("frames", f"handshake {word[0]}", encode_word(word))
-        return encode_word(word)
+            save("frames", f"handshake {word[0]}", encode_handshake(word))
+        return encode_handshake(word)
 
     def saving_serve(self, node, head, payload):
         def on_result(done):
@@ -43,10 +43,10 @@ def capture(path: str) -> None:
         promise.then(on_result)
         return promise
 
-    Door._serve = saving_serve
+    RpcServer._serve = saving_serve
     for name, module in list(sys.modules.items()):
         if name.startswith("replication.peers."):
-            for original, replacement in ((seal, saving_seal), (encode_word, saving_encode_word)):
+            for original, replacement in ((seal, saving_seal), (encode_handshake, saving_encode_handshake)):
                 if vars(module).get(original.__name__) is original:
                     setattr(module, original.__name__, replacement)
 

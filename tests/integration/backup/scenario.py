@@ -1,6 +1,6 @@
 """A cluster's contents, written and checked with clients of all five protocols.
 
-tests/compat/fixtures/backup-1 is a backup of `populate` and `add_users`, so what `check` expects must not change.
+Fixtures in tests/compat were recorded from these functions, so what `check` expects must not change.
 """
 
 from __future__ import annotations
@@ -42,8 +42,12 @@ class Node(SqsBroker):
     def amqp(self):
         return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", self.amqp_port))
 
+    @property
+    def kafka_options(self):
+        return {"bootstrap.servers": self.bootstrap}
+
     def kafka_consumer(self):
-        return closing(Consumer({"bootstrap.servers": self.bootstrap, "group.id": "billing"}))
+        return closing(Consumer(self.kafka_options | {"group.id": "billing"}))
 
 
 @contextmanager
@@ -56,14 +60,14 @@ def running_nodes(folder, count):
         yield KafkaCluster(nodes)
 
 
-def populate(node):
+def populate(node, *, leased=True):
     with node.native() as client:
         client.change_cluster_settings({"moves": 7})
         client.create_namespace("shop")
         client.queue("failed")
         jobs = client.queue("jobs", dead_letter="failed", max_deliveries=5, replicas=3, expires_ms=2**50)
         jobs.publish_many([b"done", b"leased", b"plain"])
-        done, _ = jobs.receive(2, lease_s=3_600)
+        done, *_ = jobs.receive(1 + leased, lease_s=3_600)
         done.ack()
         jobs.publish(b"urgent", priority=9, headers={"h": b"v"})
         jobs.publish(b"later", delay_s=CENTURY_S)
@@ -87,7 +91,7 @@ def populate(node):
         channel.queue_bind("eu", "orders", "eu.*")
         channel.basic_publish("orders", "eu.new", b"order", pika.BasicProperties(correlation_id="c1"))
 
-    producer = Producer({"bootstrap.servers": node.bootstrap, "compression.type": "lz4"})
+    producer = Producer(node.kafka_options | {"compression.type": "lz4"})
     for value in (b"k0", b"k1"):
         producer.produce("events", value, partition=1)
     assert producer.flush(60) == 0
@@ -149,7 +153,7 @@ def check(node):
 
 
 def populate_aws(node):
-    """Not in the fixture, because SQS messages expire within 14 days."""
+    """Not in the fixture backup-1, because SQS messages expire within 14 days."""
     sqs, sns = node.client(), node.client("sns")
     url = sqs.create_queue(QueueName="inbox", tags={"team": "a"})["QueueUrl"]
     arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]

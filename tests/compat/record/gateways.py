@@ -1,0 +1,26 @@
+"""Write through all five protocols, and save a backup and the data directory before and after a flush."""
+
+import json
+import shutil
+import sys
+from pathlib import Path
+
+from tests.compat import gateways
+from tests.compat.processes import FIXTURES, RELEASES, Version, wait_until
+from tests.compat.recorded import WRITTEN_AT_S, pack_data
+
+release, folder = Version(Path(sys.argv[1])), Path(sys.argv[1]) / "written"
+with gateways.Node(release, folder, WRITTEN_AT_S) as node:
+    saved = gateways.populate(node)
+    backup = FIXTURES / RELEASES[-1] / "backup"
+    shutil.rmtree(backup, ignore_errors=True)
+    release.run("plait", "backup", backup, "--server", f"plait://admin:{gateways.PASSWORD}@{node.address}")
+pack_data(folder, RELEASES[-1], "gateways-wal")
+
+first_wal = min(folder.glob("data/wal/*.wal"))
+with gateways.Node(release, folder, WRITTEN_AT_S + 60) as node, node.native() as client:
+    for _ in range(16):
+        client.topic("filler").publish(bytes(512 * 1024))
+    wait_until(lambda: not first_wal.exists(), "the first WAL file to be flushed")
+pack_data(folder, RELEASES[-1], "gateways-flushed")
+print(json.dumps(saved))
