@@ -40,6 +40,13 @@ class AdminRequest:
                     raise
             await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
 
+    async def pause(self) -> None:
+        """Wait a random time before retrying a conflicting change. Raises KafkaError after the deadline."""
+        if self._clock.monotonic_ns() >= self._deadline_ns:
+            raise KafkaError(Code.REQUEST_TIMED_OUT, "other requests keep changing this; try again")
+        delay_ns = self._request.session.env.random.randrange(RETRY_MS * NS_PER_MS)
+        await self._clock.sleep_until(self._clock.monotonic_ns() + delay_ns)
+
     async def each(
         self,
         items: Sequence[T],

@@ -15,9 +15,10 @@ from gateways.kafka.schemas.configs import (
     LIST_CONFIG_RESOURCES,
 )
 from gateways.kafka.session import Handlers, Request, Response
-from gateways.kafka.topic_configs import CONFIGS, TopicConfigs, Type
+from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs, Type
 from gateways.kafka.topics import Topics
 from node.broker import TopicView
+from plait.wire.errors import InUse
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
@@ -72,7 +73,8 @@ def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
     overrides, entries = configs.overrides(), []
     for name, config in sorted(CONFIGS.items()):
         values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
-        entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
+        if values or name != INTERNAL_CONFIG:
+            entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
     return entries
 
 
@@ -130,14 +132,22 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
     async def alter(resource: Any) -> None:
         if resource.resource_type == BROKER:
             raise KafkaError(Code.INVALID_REQUEST, "broker configs are read-only; use `plait cluster set`")
-        topic = _find_topic(request, resource)
         if len({each.name for each in resource.configs}) < len(resource.configs):
             raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
+        while True:
+            try:
+                return await change(_find_topic(request, resource), resource.configs)
+            except InUse:  # another request changed the configs first
+                await admin.pause()
+                await admin.call(broker.topology.refresh)
+
+    async def change(topic: TopicView, given: Sequence[Any]) -> None:
         configs = TopicConfigs(topic, broker.limits.max_record_bytes)
-        settings = configs.to_settings(changes_of(configs, resource.configs))
+        settings = configs.to_settings(changes_of(configs, given))
         broker.topology.check_settings(topic.kind, topic.name, settings)
+        expected = topic.topic_id, dict(topic.settings.attributes or {})
         if settings and not request.body.validate_only:
-            await admin.call(lambda: broker.admin.change(topic.name, settings))
+            await admin.call(lambda: broker.admin.change(topic.name, settings, expected))
 
     return {"responses": await admin.each(request.body.resources, _identify, alter)}
 

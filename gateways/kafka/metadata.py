@@ -10,6 +10,7 @@ from gateways.kafka.errors import Code, KafkaError, Scope
 from gateways.kafka.schema import NO_UUID
 from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, DESCRIBE_TOPIC_PARTITIONS, FIND_COORDINATOR, METADATA
 from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topic_configs import new_topic_settings
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, unconfirmed_error
 from node.broker import TopicView
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
@@ -61,7 +62,7 @@ async def metadata(request: Request) -> Response:
 async def _create_missing(request: Request, names: list[str]) -> dict[str | bytes, Exception]:
     """Create the topics that do not exist, and return the error to report for each one that stays missing."""
     topics, failures = request.session.state(Topics), dict[str | bytes, Exception]()
-    settings = {"partitions": request.session.options.default_partitions}
+    settings = {"partitions": request.session.options.default_partitions} | new_topic_settings(request, {})
     creating = KafkaError(Code.LEADER_NOT_AVAILABLE)
 
     async def create(name: str) -> None:

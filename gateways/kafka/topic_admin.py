@@ -12,10 +12,10 @@ from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schema import NO_UUID
 from gateways.kafka.schemas.topic_admin import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_TOPICS
 from gateways.kafka.session import Handlers, Request, Response
-from gateways.kafka.topic_configs import CONFIGS, TopicConfigs
+from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs, new_topic_settings
 from gateways.kafka.topics import Topics, check_new_name
 from node.broker import PARTITIONS_MAX, REPLICAS_MAX
-from plait.wire.errors import NotFound
+from plait.wire.errors import AlreadyExists, NotFound
 
 DEFAULT = -1
 """The number of partitions or replicas that asks for the broker's default."""
@@ -27,12 +27,13 @@ async def create_topics(request: Request) -> Response:
 
     async def create(topic: Any) -> Response:
         name = topic.name
+        # Tools and applications match on Kafka's wording.
+        exists = KafkaError(Code.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
         if topics.get(name) is not None:
-            # Tools and applications match on Kafka's wording.
-            raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
+            raise exists
         check_new_name(name)
         given = values_of(topic.configs)
-        settings = _layout(request, topic) | configs.to_settings(given)
+        settings = _layout(request, topic) | new_topic_settings(request, given)
         broker.topology.check_settings("topic", name, settings)
         result = {
             "num_partitions": settings["partitions"],
@@ -44,10 +45,14 @@ async def create_topics(request: Request) -> Response:
                     "config_source": TOPIC_SOURCE if key in given else DEFAULT_SOURCE,
                 }
                 for key in sorted(CONFIGS)
+                if key != INTERNAL_CONFIG or key in given
             ],
         }
         if not body.validate_only:
-            await admin.call(lambda: broker.admin.create("topic", name, settings))
+            try:
+                await admin.call(lambda: broker.admin.create("topic", name, settings))
+            except AlreadyExists:
+                raise exists from None
             result["topic_id"] = topics.uuid(topics.find(name))
         return result
 

@@ -1,6 +1,7 @@
 """Translates between Kafka's topic configs and Plait's topic settings.
 
-A config that a client sets is also kept in the topic's `attributes`, so that it is described as it was given.
+A config that a client sets is also kept in the topic's `attributes`, where the node also reads those that
+have no setting (cluster/model/kafka_configs.py).
 An empty `cleanup.policy` keeps every record. Plait expresses that as deletion without retention limits, so the
 retention configs then exist only in the attributes.
 """
@@ -9,19 +10,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from decimal import Decimal
 from difflib import get_close_matches
 from enum import IntEnum
 from typing import Any
 
+from cluster.model import kafka_configs
+from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.kafka_configs import ATTRIBUTE_PREFIX, CREATED
 from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.session import Request
 from node.broker import TopicSettings, TopicView
 from plait.wire.setting_limits import QUANTITY_MAX
 
-ATTRIBUTE_PREFIX = "kafka."
 LONG_MAX = 2**63 - 1
-BATCH_OVERHEAD_BYTES = 1_024
-"""How far `max.message.bytes` may exceed the broker's record limit, because Kafka counts the batch header too."""
+INT_MAX = 2**31 - 1
+INTERNAL_CONFIG = "internal.segment.bytes"
+"""Described only if it is set, as in Kafka."""
+_DECIMAL = re.compile(r"([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[fFdD]?|[+-]?(NaN)")
+_HEXADECIMAL = re.compile(r"([+-]?0[xX][0-9a-fA-F.]+[pP][+-]?[0-9]+)[fFdD]?")
 _DEFAULTS = TopicSettings()
 _NO_CLEANUP = {"cleanup": "delete", "retention_ms": None, "retention_bytes": None}
 
@@ -42,13 +51,13 @@ class Config:
     parse: Callable[[str], Any]
     """Returns the value of `setting`. Raises ValueError with the valid values."""
     setting: str = ""
-    """The Plait setting. Without one, the config is stored and has no effect."""
+    """The Plait setting, if there is one."""
     show: Callable[[Any], str] = str
 
 
 def _integer(low: int, high: int = LONG_MAX) -> Callable[[str], int]:
     def parse(text: str) -> int:
-        if not re.fullmatch(r"[+-]?[0-9]{1,19}", text) or not low <= int(text) <= high:
+        if not re.fullmatch(r"[+-]?\d{1,1000}", text) or not low <= int(text) <= high:
             raise ValueError(f"a whole number from {low} to {high}")
         return int(text)
 
@@ -68,9 +77,12 @@ def _duration(text: str) -> int:
     return min(_integer(0)(text), QUANTITY_MAX)
 
 
-def _limit(text: str) -> int | None:
-    value = _integer(-1)(text)
-    return None if value < 0 or value > QUANTITY_MAX else max(value, 1)
+def _limit(low: int) -> Callable[[str], int | None]:
+    def parse(text: str) -> int | None:
+        value = _integer(low)(text)
+        return None if value < 0 or value > QUANTITY_MAX else max(value, 1)
+
+    return parse
 
 
 def _show_limit(value: int | None) -> str:
@@ -87,31 +99,63 @@ def _timestamps(text: str) -> str:
     return "create" if _one_of("CreateTime", "LogAppendTime")(text) == "createtime" else "append"
 
 
-def _ratio(text: str) -> None:
-    if not re.fullmatch(r"0|1(\.0*)?|0?\.[0-9]{1,20}", text):
+def _ratio(text: str) -> float:
+    """Parse a number as Java does."""
+    value = -1.0
+    with suppress(ValueError, OverflowError):
+        if found := _DECIMAL.fullmatch(text[:1_000]):
+            value = float(found[1] or found[2])
+        elif found := _HEXADECIMAL.fullmatch(text):
+            value = float.fromhex(found[1])
+    if value < 0 or value > 1:
         raise ValueError("a number from 0 to 1")
+    return value
+
+
+def _show_ratio(value: float) -> str:
+    """Format a number as Java does."""
+    if not 0 < value < 0.001:
+        return repr(value).replace("nan", "NaN")
+    digits, _, exponent = f"{Decimal(repr(value)):E}".partition("E")
+    return f"{digits if '.' in digits else digits + '.0'}E{exponent}"
 
 
 def _replicas(text: str) -> None:
-    if not re.fullmatch(r"\*?|[0-9]+:[0-9]+( *, *[0-9]+:[0-9]+)*", text):
+    items = [each.strip() for each in text.split(",")]
+    if set(items) - {""} != {"*"} and not all(re.fullmatch(r"([0-9]+:[0-9]+)?", each) for each in items):
         raise ValueError("* or a list of PARTITION:BROKER")
 
 
-def _fixed(kind: Type, off: str, *kafka_default: str) -> Config:
-    """Describe a feature that Plait lacks, so that only Kafka's default and the value for off are valid."""
-    return Config(kind, off, _one_of(off, *kafka_default))
+def _described(config: Config, text: str) -> str:
+    """Return a valid value in the form in which Kafka describes it."""
+    text = text.strip()
+    if config.kind in (Type.INT, Type.LONG):
+        return str(int(text))
+    if config.kind is Type.LIST:
+        return ",".join(dict.fromkeys(each.strip() for each in text.split(",")))
+    if config.kind is Type.DOUBLE:
+        return _show_ratio(_ratio(text))
+    return text.lower() if config.kind is Type.BOOLEAN else text
 
 
 CONFIGS = {
     "cleanup.policy": Config(Type.LIST, "", _cleanup, "cleanup"),
     "delete.retention.ms": Config(Type.LONG, "", _duration, "tombstone_ms"),
-    "max.message.bytes": Config(Type.INT, "", _integer(1, 2**31 - 1), "max_record_bytes"),
+    "max.message.bytes": Config(Type.INT, "", _integer(0, INT_MAX), "max_record_bytes"),
     "message.timestamp.type": Config(
         Type.STRING, "", _timestamps, "timestamps", {"create": "CreateTime", "append": "LogAppendTime"}.__getitem__
     ),
     "min.compaction.lag.ms": Config(Type.LONG, "", _duration, "compact_lag_ms"),
-    "retention.bytes": Config(Type.LONG, "", _limit, "retention_bytes", _show_limit),
-    "retention.ms": Config(Type.LONG, "", _limit, "retention_ms", _show_limit),
+    "retention.bytes": Config(Type.LONG, "", _limit(-LONG_MAX - 1), "retention_bytes", _show_limit),
+    "retention.ms": Config(Type.LONG, "", _limit(-1), "retention_ms", _show_limit),
+    # Read by the node from the attributes
+    INTERNAL_CONFIG: Config(Type.INT, "", _integer(-INT_MAX - 1, INT_MAX)),
+    "max.compaction.lag.ms": Config(Type.LONG, str(LONG_MAX), _integer(1)),
+    "message.timestamp.after.max.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
+    "message.timestamp.before.max.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
+    "min.cleanable.dirty.ratio": Config(Type.DOUBLE, str(kafka_configs.DIRTY_RATIO_DEFAULT), _ratio),
+    "segment.bytes": Config(Type.INT, str(kafka_configs.SEGMENT_BYTES_DEFAULT), _integer(14)),
+    "segment.ms": Config(Type.LONG, str(kafka_configs.SEGMENT_MS_DEFAULT), _integer(1)),
     # Tuning of Kafka's storage and replication
     "compression.gzip.level": Config(Type.INT, "-1", _integer(-1, 9)),
     "compression.lz4.level": Config(Type.INT, "9", _integer(1, 17)),
@@ -125,24 +169,17 @@ CONFIGS = {
     "follower.replication.throttled.replicas": Config(Type.LIST, "", _replicas),
     "index.interval.bytes": Config(Type.INT, "4096", _integer(0)),
     "leader.replication.throttled.replicas": Config(Type.LIST, "", _replicas),
-    "max.compaction.lag.ms": Config(Type.LONG, str(LONG_MAX), _integer(1)),
-    "min.cleanable.dirty.ratio": Config(Type.DOUBLE, "0.5", _ratio),
     "min.insync.replicas": Config(Type.INT, "1", _integer(1)),
     "preallocate": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
-    "segment.bytes": Config(Type.INT, "1073741824", _integer(14)),
     "segment.index.bytes": Config(Type.INT, "10485760", _integer(4)),
     "segment.jitter.ms": Config(Type.LONG, "0", _integer(0)),
-    "segment.ms": Config(Type.LONG, "604800000", _integer(1)),
     "unclean.leader.election.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     # Tuning of tiered storage, which has no effect while remote.storage.enable is false
     "local.retention.bytes": Config(Type.LONG, "-2", _integer(-2)),
     "local.retention.ms": Config(Type.LONG, "-2", _integer(-2)),
     "remote.log.copy.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     "remote.log.delete.on.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
-    # Features that Plait lacks
-    "message.timestamp.after.max.ms": _fixed(Type.LONG, str(LONG_MAX), "3600000"),
-    "message.timestamp.before.max.ms": _fixed(Type.LONG, str(LONG_MAX)),
-    "remote.storage.enable": _fixed(Type.BOOLEAN, "false"),
+    "remote.storage.enable": Config(Type.BOOLEAN, "false", _one_of("false")),  # as on Kafka without tiered storage
 }
 
 
@@ -180,6 +217,7 @@ class TopicConfigs:
     def to_settings(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
         """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
         settings, attributes = {}, dict(self._settings.attributes or {})
+        attributes.setdefault(CREATED, kafka_configs.created_by_kafka(attributes))
         if changes and (self._has_no_cleanup or "cleanup.policy" in changes):
             current = self.overrides()
             related = {name: current.get(name) for name, each in CONFIGS.items() if each.setting in _NO_CLEANUP}
@@ -191,7 +229,7 @@ class TopicConfigs:
                 value = getattr(_DEFAULTS, setting, None)
             else:
                 value = self._parse(name, text)
-                attributes[ATTRIBUTE_PREFIX + name] = text.strip()
+                attributes[ATTRIBUTE_PREFIX + name] = _described(CONFIGS[name], text)
             if setting:
                 settings[setting] = value
         if settings.get("cleanup") == "":
@@ -210,13 +248,21 @@ class TopicConfigs:
         config, limit_bytes = CONFIGS[name], self._record_limit_bytes
         try:
             value = config.parse(text.strip())
-            if config.setting != "max_record_bytes":
-                return value
-            if value > limit_bytes + BATCH_OVERHEAD_BYTES:
-                raise ValueError(f"at most the broker's --max-record-bytes, {limit_bytes}")
-            return min(value, limit_bytes)
+            return max(1, min(value, limit_bytes)) if config.setting == "max_record_bytes" else value
         except ValueError as error:
             raise KafkaError(Code.INVALID_CONFIG, f"config {name} must be {error}, not {text!r:.100}") from None
+
+
+def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dict[str, Any]:
+    """Return the settings of a topic that this request creates. Raises KafkaError.
+
+    They hold a random id, so the request can repeat the creation, and another request finds that the topic exists.
+    """
+    settings = TopicConfigs(None, request.broker.limits.max_record_bytes).to_settings(given)
+    if request.broker.topology.features >= ACCOUNTING_FEATURE:
+        created = {CREATED: request.session.env.random.randbytes(8).hex()}
+        settings["attributes"] = settings.get("attributes", {}) | created
+    return settings
 
 
 def _config(name: str) -> Config:

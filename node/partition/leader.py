@@ -388,7 +388,7 @@ class PartitionLeader:
             return self._retention.next_release_ns
         if self._state.is_queue:
             return None
-        due_ms = self._state.retention_due_ms(self._replica.topic.settings)
+        due_ms = self._retention.due_ms(self._replica.topic.settings)
         due_ns = (
             None
             if due_ms is None

@@ -15,11 +15,15 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.context import PartitionContext
+from node.partition.kafka_segments import KafkaSegments
 from node.partition.mailbox import Submit
+from node.partition.retention import trim_steps
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.entries import Command, batch_of
+from node.records.rewrite import shrink_entry
 from node.state.compaction import GAPS_MAX, pack_ranges
 from node.state.machine import PartitionState
 from node.structures.ranges import Range, Ranges, extend, intersect, normalize
@@ -108,6 +112,11 @@ def _map_key(key: bytes | None) -> bytes | None:
     return key if key is None or len(key) < KEY_BYTES else blake2b(key, digest_size=KEY_BYTES).digest()
 
 
+def _kept_bytes(entries: Sequence[Entry], kept: Ranges) -> int:
+    """Return the size of the batches without the records that compaction removed. Blocking."""
+    return sum(len(batch_of(payload)) for entry in entries if (payload := shrink_entry(entry, kept).payload))
+
+
 def _records(chunk: Chunk, before: int) -> Iterator[Record]:
     """Yield the chunk's records below offset `before` that have not been compacted away."""
     kept = chunk.kept
@@ -145,6 +154,7 @@ class LogCleaner:
         """`post` sends to the partition's mailbox. `done` is called after each pass, which may change `due_ms`."""
         self._name = name
         self._settings = TopicSettings()
+        self._rules: SegmentRules | None = None
         self._state = state
         self._log = log
         self._tasks = context.tasks
@@ -162,6 +172,7 @@ class LogCleaner:
         """Apply the topic's settings, and return whether compaction is enabled."""
         before = self._compacts
         self._settings = settings if isinstance(settings, TopicSettings) else TopicSettings()
+        self._rules = segment_rules(settings)
         if self._compacts and not before:
             self._not_before_ms = 0
         return self._compacts
@@ -191,6 +202,8 @@ class LogCleaner:
         state, compacted = self._state, self._state.compaction
         times: list[int] = []
         first, lag_ms = max(compacted.until, state.start_offset), self._settings.compact_lag_ms
+        if self._rules is not None:
+            return self._kafka_due_ms(KafkaSegments(state, self._rules), first, log_time_ms)
         if first < state.last_stable_offset:
             dirty = self._cleanable_end(log_time_ms) - first
             if dirty * 100 >= (state.backlog_records() or 1) * DIRTY_PERCENT:
@@ -208,10 +221,22 @@ class LogCleaner:
             ][:1]
         return max(min(times), self._not_before_ms) if times else None
 
+    def _kafka_due_ms(self, segments: KafkaSegments, first: int, log_time_ms: int) -> int | None:
+        """As in Kafka, only uncompacted records start a pass. Expired tombstones wait for one."""
+        lag_ms = self._settings.compact_lag_ms
+        end = segments.cleanable_end(log_time_ms, lag_ms)
+        due_ms = segments.compaction_due_ms(first, end)
+        if lag_ms and end < segments.cleanable_end(log_time_ms, 0):
+            again_ms = log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS)
+            due_ms = again_ms if due_ms is None else min(due_ms, again_ms)
+        return None if due_ms is None else max(due_ms, log_time_ms, self._not_before_ms)
+
     def _cleanable_end(self, log_time_ms: int) -> int:
         """Return the offset below which records are stable and older than the compaction lag."""
         lag_ms = self._settings.compact_lag_ms
         state = self._state
+        if self._rules is not None:
+            return KafkaSegments(state, self._rules).cleanable_end(log_time_ms, lag_ms)
         if not lag_ms:
             return state.last_stable_offset
         return min(state.time_index.trim_point(log_time_ms, lag_ms, None), state.last_stable_offset)
@@ -252,7 +277,30 @@ class LogCleaner:
             return False
         await self._submit(term, pass_settings, [Command.COMPACTED, until, tombstones, expired_before_ms])
         self._tombstones_removed_before = expired_before
+        await self._trim_to_size(term, pass_settings, until)
         return True
+
+    async def _trim_to_size(self, term: int, pass_settings: TopicSettings, until: int) -> None:
+        """Apply `retention_bytes` as Kafka does, to the size after compaction, which only the log tells."""
+        state, limit_bytes, rules = self._state, pass_settings.retention_bytes, self._rules
+        if rules is None or limit_bytes is None or pass_settings.cleanup == "compact":
+            return
+        limit_bytes += rules.segment_bytes
+        if state.time_index.live_bytes <= limit_bytes:
+            return
+        offset = start_offset = state.start_offset
+        sizes: list[tuple[int, int]] = []  # (end offset, bytes) of each chunk
+        while (chunk := await self._read(term, offset, until)) is not None:
+            offset = chunk.end
+            sizes.append((offset, await self._run_throttled(_kept_bytes, chunk.entries, chunk.kept)))
+        rest_bytes = sum(size for _, size in sizes) + state.time_index.bytes_between(offset, state.next_offset)
+        for end, size_bytes in sizes:
+            rest_bytes -= size_bytes
+            if rest_bytes >= limit_bytes:
+                start_offset = min(end, until)
+        for step in trim_steps(state, start_offset):
+            if self._settings == pass_settings:
+                await self._submit(term, pass_settings, [Command.TRIM, step])
 
     async def _build_offset_map(self, term: int, until: int) -> tuple[OffsetMap, int]:
         """Build the offset map of the uncompacted records. Also return the offset up to which it is complete."""
@@ -292,6 +340,8 @@ class LogCleaner:
             or self._settings.tombstone_ms > pass_settings.tombstone_ms
         ):
             raise Unavailable(f"compact_lag_ms or tombstone_ms of {self._name} was raised during the pass")
+        if self._rules != segment_rules(pass_settings):
+            raise Unavailable(f"the segment configs of {self._name} changed during the pass")
         message = Submit(command)
         self._submitted = message.promise
         self._post(message)

@@ -10,8 +10,11 @@ import structlog
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.kafka_configs import SegmentRules, segment_rules
+from cluster.model.topic_settings import Settings, TopicSettings
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
 from node.partition.context import PartitionContext
+from node.partition.kafka_segments import KafkaSegments
 from node.records.entries import Command
 from node.records.rewrite import shrink_entry
 from node.state.machine import PartitionState
@@ -40,10 +43,20 @@ class Retention:
         self._context = context
         self._state = state
         self._log = log
+        self._settings: Settings | None = None
+        self._rules: SegmentRules | None = None  # of `_settings`
         self.next_trim_ns = 0
         self.next_release_ns = 0
         self.release_pending = False
         """Whether records may have been removed since disk space was last reclaimed."""
+
+    def due_ms(self, settings: Settings) -> int | None:
+        """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
+        if settings is not self._settings:
+            self._settings, self._rules = settings, segment_rules(settings)
+        if self._rules is not None and isinstance(settings, TopicSettings):
+            return KafkaSegments(self._state, self._rules).retention_due_ms(settings)
+        return self._state.retention_due_ms(settings)
 
     def trim(self, topic: Topic, now_ns: int, log_time_ms: int) -> list[list[Any]]:
         """Return the TRIM commands to propose, if a retention check is due."""
@@ -72,9 +85,9 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
     Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
     """
-    start_offset = state.retention_point(topic.settings, log_time_ms)
+    start_offset = _retention_point(state, topic.settings, log_time_ms, 1)
     commands: list[list[Any]] = [[Command.TRIM, offset] for offset in trim_steps(state, start_offset)]
-    lost = state.retention_point(topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
+    lost = _retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items() if commands else ():
         first = subscribed.outbox.first_offset(lost)
         if first < lost:
@@ -84,6 +97,12 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
             commands[0] = [Command.TRIM_DEAD_LETTERS, commands[0][1], lost]
             break
     return commands
+
+
+def _retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
+    if (rules := segment_rules(settings)) is not None and isinstance(settings, TopicSettings):
+        return KafkaSegments(state, rules).retention_point(settings, log_time_ms, factor)
+    return state.retention_point(settings, log_time_ms, factor)
 
 
 def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:

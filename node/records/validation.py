@@ -7,7 +7,7 @@ Results may therefore arrive late, and callbacks must recheck any state that the
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -15,9 +15,11 @@ import structlog
 import trio
 
 from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.kafka_configs import max_message_bytes, timestamp_limits_ms
+from cluster.model.topic_settings import RECORD_BYTES_MAX, Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
-from plait.wire.batch import BatchHeader, BatchLimits, check_records, checked_records, decompress_body
-from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY
+from plait.wire.batch import BatchHeader, BatchLimits, Record, check_records, checked_records, decompress_body
+from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY, TIMESTAMP_MS_MAX
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from plait.wire.header import with_max_timestamp
 from replication.runtime.actor import Promise, rejected
@@ -39,8 +41,37 @@ DECOMPRESSED_BYTES = 16 << 20
 """Maximum decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
 
 
+def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) -> BatchLimits:
+    """Return the limits for a batch of `size_bytes` that is published to a topic or queue."""
+    if settings.max_record_bytes is None:
+        return node_limits
+    record_bytes, batch_bytes = node_limits.max_record_bytes, node_limits.max_batch_bytes
+    # Kafka's limit is on the compressed batch, and a topic's may exceed the broker's.
+    kafka_bytes = min(max_message_bytes(settings, record_bytes) or 0, RECORD_BYTES_MAX)
+    if size_bytes <= kafka_bytes:
+        return BatchLimits(max(record_bytes, kafka_bytes), max(batch_bytes, kafka_bytes))
+    return BatchLimits(record_limit_bytes(settings, record_bytes), batch_bytes)
+
+
+def valid_timestamps(settings: Settings, wall_ms: Callable[[], int]) -> range | None:
+    """Return the timestamps that a topic accepts now, or None if it accepts all."""
+    behind_ms, ahead_ms = timestamp_limits_ms(settings)
+    if behind_ms is None and ahead_ms is None:
+        return None
+    now_ms = wall_ms()
+    return range(
+        0 if behind_ms is None else now_ms - behind_ms,
+        (TIMESTAMP_MS_MAX if ahead_ms is None else now_ms + ahead_ms) + 1,
+    )
+
+
 def check_batch(
-    batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int, max_decoded_bytes: int
+    batch: Buffer,
+    header: BatchHeader,
+    limits: BatchLimits,
+    features: int,
+    max_decoded_bytes: int,
+    timestamps: range | None = None,
 ) -> Buffer:
     """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
@@ -56,7 +87,19 @@ def check_batch(
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
     body = decompress_body(batch, header, max_bytes)
     highest_ms = check_records(body, header, limits.max_record_bytes, max_headers)
+    if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
+        _check_timestamps(checked_records(body, header), timestamps)
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
+
+
+def _check_timestamps(records: Iterable[Record], valid: range) -> None:
+    for index, record in enumerate(records):
+        if record.timestamp_ms >= 0 and record.timestamp_ms not in valid:
+            raise BatchInvalid(
+                f"record {index} has the timestamp {record.timestamp_ms}, and the topic accepts {valid.start} to "
+                f"{valid.stop - 1}; nothing was stored: correct it, or change message.timestamp.*.max.ms",
+                timestamp_ms=record.timestamp_ms,
+            )
 
 
 @dataclass(slots=True)

@@ -114,14 +114,14 @@ class TimeIndex:
         self.start_offset = start_offset
         point = bisect_right(self._offsets, start_offset) - 1  # the last point at or before the new start
         if point > 0:
-            for column in self._columns():
+            for column in self.columns():
                 del column[:point]
         if start_offset > self._offsets[-1]:
             self._offsets[-1] = start_offset
 
     def snapshot(self) -> list[Any]:
         """Encode as [format, start offset, offsets, bytes, log times, timestamps], with delta-encoded lists."""
-        return [SNAPSHOT_FORMAT, self.start_offset, *(_differences(column) for column in self._columns())]
+        return [SNAPSHOT_FORMAT, self.start_offset, *(_differences(column) for column in self.columns())]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> TimeIndex:
@@ -132,11 +132,12 @@ class TimeIndex:
                 f"time index has format {version}, but this version reads {SNAPSHOT_FORMAT}; upgrade this node"
             )
         index = cls(start_offset)
-        for column, differences in zip(index._columns(), columns, strict=True):
+        for column, differences in zip(index.columns(), columns, strict=True):
             column[:] = array("q", accumulate(differences))
         return index
 
-    def _columns(self) -> tuple[array[int], array[int], array[int], array[int]]:
+    def columns(self) -> tuple[array[int], array[int], array[int], array[int]]:
+        """Return the offsets, cumulative bytes, log times and highest timestamps of the points."""
         return self._offsets, self._bytes, self._log_times, self._timestamps
 
     def _bytes_before(self, offset: int) -> int:
@@ -165,7 +166,7 @@ class TimeIndex:
             beyond = min([bisect_right(column, column[point] + gap) for column, gap in measures])
             point = max(beyond - 1, point + 1)
             keep.append(point)
-        for column in self._columns():
+        for column in self.columns():
             column[:] = array("q", [column[point] for point in keep])
 
 

@@ -105,7 +105,7 @@ def test_create_grow_and_delete(admin, name):
         ({"config": {"retention.ms": "soon"}}, Code.INVALID_CONFIG),
         ({"config": {"cleanup.policy": "shred"}}, Code.INVALID_CONFIG),
         ({"config": {"remote.storage.enable": "true"}}, Code.INVALID_CONFIG),
-        ({"config": {"max.message.bytes": "2000000000"}}, Code.INVALID_CONFIG),
+        ({"config": {"max.message.bytes": "3000000000"}}, Code.INVALID_CONFIG),
     ],
 )
 def test_invalid_topics_are_refused(admin, name, options, code):
