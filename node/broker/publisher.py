@@ -7,13 +7,12 @@ from functools import partial
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
-from cluster.model.topic_settings import record_limit_bytes
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
 from node.partition.dead_letter_mover import TargetPartition
 from node.partition.publish import PUBLISH_WAIT_MS, Published
-from node.records.validation import BatchValidator, check_batch
+from node.records.validation import BatchValidator, batch_limits, check_batch, valid_timestamps
 from node.replicas import Replicas
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import PublishForwarder
@@ -96,7 +95,7 @@ class Publisher:
     def _publish(self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int) -> Promise[Published]:
         try:
             topic = self._resolver.find(name)
-            limits = self._batch_limits(topic)
+            limits = batch_limits(topic.settings, self._limits, len(batch))
             header = validate(batch, limits)
             if header.is_control or (header.is_transactional and header.producer_id < 0):
                 raise BatchInvalid(
@@ -106,7 +105,9 @@ class Publisher:
                 raise BatchInvalid(f"producer id {header.producer_id} is reserved; request an id from the broker")
         except PlaitError as error:
             return rejected(error)
-        check = partial(check_batch, batch, header, limits, self._metadata.catalogue.features)
+        timestamps = valid_timestamps(topic.settings, self._forwarder.host.clock.wall_ms)
+        features = self._metadata.catalogue.features
+        check = partial(check_batch, batch, header, limits, features, timestamps=timestamps)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
         if checked.error is not None:
             return rejected(checked.error)
@@ -143,13 +144,6 @@ class Publisher:
             return rejected(error)
         return self._forwarder.publish(
             topic.groups[number], f"{topic.name}/{number}", batch, header, client, wait_ms
-        )
-
-    def _batch_limits(self, topic: Topic) -> BatchLimits:
-        if topic.settings.max_record_bytes is None:
-            return self._limits
-        return BatchLimits(
-            record_limit_bytes(topic.settings, self._limits.max_record_bytes), self._limits.max_batch_bytes
         )
 
 
