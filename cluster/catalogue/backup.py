@@ -8,6 +8,7 @@ from itertools import chain
 from cluster.auth.access_keys import check_key
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
+from cluster.exchanges.binding import Binding
 from cluster.exchanges.virtual_hosts import ROOT
 from cluster.model.account_commands import CreateAccessKey
 from cluster.model.backup_entries import (
@@ -107,7 +108,14 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
 
 def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
     exchanges = catalogue.definitions.exchanges
-    bindings = [each for each in exchanges.bindings if each.to == "exchange" or each.destination in queues]
+
+    def is_kept(each: Binding) -> bool:
+        if each.to == "exchange" or each.destination in queues:
+            return True
+        is_subscription = bool(exchanges.attributes.get((each.host, each.source, each.destination)))
+        return is_subscription and catalogue.topic(each.destination) is None
+
+    bindings = list(filter(is_kept, exchanges.bindings))
     auto_delete = {(each.host, each.name) for each in exchanges.declared() if each.auto_delete}
     auto_delete &= {(each.host, each.source) for each in exchanges.bindings}
     dropped: set[tuple[str, str]] = set()
@@ -155,6 +163,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             declare = DeclareExchange(host, name, kind, durable, auto_delete, internal, arguments, now_ms)
             return [declare, *_attribute_commands(host, name, "", attributes, now_ms)]
         case BindingEntry(host, source, to, destination, routing_key, arguments, attributes):
+            if attributes and catalogue.topic(destination) is None:  # an SNS subscription without its queue
+                return [ConfigureFanout(host, source, destination, True, attributes, now_ms)]
             bind = Bind(host, source, to, destination, routing_key, arguments, now_ms)
             return [bind, *_attribute_commands(host, source, destination, attributes, now_ms)]
     return []

@@ -26,6 +26,7 @@ from cluster.model.definition_commands import (
     SetPermissions,
     Unbind,
 )
+from cluster.model.features import PARITY_FEATURE
 from cluster.model.names import unqualified
 from plait.wire.errors import InUse, NotFound
 
@@ -42,8 +43,11 @@ class Definitions:
         self.exchanges = Exchanges()
         self.users = Users()
 
-    def apply(self, command: Definition) -> bool:
-        """Apply a command and return whether the state changed. A PlaitError leaves the state unchanged."""
+    def apply(self, command: Definition, features: int) -> bool:
+        """Apply a command at the active feature level, and return whether the state changed.
+
+        A PlaitError leaves the state unchanged.
+        """
         match command:
             case CreateVirtualHost():
                 return self.hosts.create(command)
@@ -66,7 +70,9 @@ class Definitions:
                 return self.exchanges.unbind(command)
             case ConfigureFanout():
                 if command.queue and command.create:
-                    self._check_destination(command.host, command.queue)
+                    # An SNS subscription, which is a binding with attributes, may come before its queue.
+                    may_be_missing = features >= PARITY_FEATURE and any(command.attributes.values())
+                    self._check_destination(command.host, command.queue, may_be_missing)
                 return self.exchanges.configure_fanout(command)
         self.hosts.find(command.host)
         match command:
@@ -90,10 +96,11 @@ class Definitions:
         self.users.drop_host(name)
         return True
 
-    def _check_destination(self, host: str, name: str) -> None:
+    def _check_destination(self, host: str, name: str, may_be_missing: bool = False) -> None:
         namespace = self.hosts.namespace_of(host)
         topic = self._topics.get(name)
-        if topic is None or topic.internal or unqualified(namespace, topic.name) is None:
+        is_usable = may_be_missing if topic is None else not topic.internal
+        if not is_usable or unqualified(namespace, name) is None:
             raise NotFound(
                 f"there is no queue or topic {name!r:.300} in virtual host {host!r}; "
                 "nothing was bound: create it first"

@@ -456,11 +456,11 @@ class Catalogue:
             changed = self.accounts.apply(command)
         elif isinstance(command, CreateVirtualHost | DeleteVirtualHost):
             deleted = self.definitions.hosts.get(command.name)
-            if changed := self.definitions.apply(command):
+            if changed := self.definitions.apply(command, self.features_used):
                 host = deleted or self.definitions.hosts.find(command.name)
                 self.keys.follow_namespace(host.namespace, is_registered=deleted is None)
         else:
-            changed = self.definitions.apply(command)
+            changed = self.definitions.apply(command, self.features_used)
         if changed:
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)

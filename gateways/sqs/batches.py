@@ -23,11 +23,14 @@ def check_entry_ids(request: Request, ids: Sequence[str]) -> None:
         raise AwsError("TooManyEntriesInBatchRequest", message)
     for index, entry_id in enumerate(ids):
         if not _ENTRY_ID.fullmatch(entry_id):
-            raise AwsError(
-                "InvalidBatchEntryId",
+            message = (
                 "A batch entry id can only contain alphanumeric characters, hyphens and underscores. "
-                "It can be at most 80 letters long.",
+                "It can be at most 80 letters long."
             )
+            if request.service == SNS:
+                problem = "is too long" if len(entry_id) > 80 else "contains an impermissible character"
+                message = f"The Id of a batch entry in the batch request {problem}: {entry_id}"
+            raise AwsError("InvalidBatchEntryId", message)
         if ids.index(entry_id) < index:
             message = f"Id {entry_id} repeated."
             if request.service == SNS:
@@ -47,14 +50,12 @@ def batch_result(request: Request, ids: Sequence[str], outcomes: Sequence[Result
         else:
             successful.append({"Id": entry_id, **outcome})
     for _, error in () if successful else failed:
-        if error.status >= 500 or error.shape in (
-            "RequestThrottled",
-            "Throttled",
-            "AccessDenied",
-            "QueueDoesNotExist",
-        ):
+        if error.is_retriable or error.shape in ("AccessDenied", "QueueDoesNotExist"):
             raise error
-    return {"Successful": successful, "Failed": [request.failure(*each) for each in failed]}
+    result = {"Successful": successful}
+    if failed or request.service == SNS:  # SQS omits an empty list
+        result["Failed"] = [request.failure(*each) for each in failed]
+    return result
 
 
 def single_result(outcomes: Sequence[Result | Exception]) -> Result:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Mapping
 from email.utils import formatdate
 from functools import partial
@@ -17,6 +18,8 @@ from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.query_protocol import Form
 from gateways.sqs.request import TARGET_HEADER, Context, Handler, Handlers, Request, Result
 from replication.runtime.actor import Promise
+
+_QUEUE_PATH = re.compile(rb"/\d{12}/[^/?]")
 
 
 class Route:
@@ -82,9 +85,14 @@ class Dispatcher:
             action = str(form.get("Action", ""))
             usual = SNS if (SNS, action) in self._routes and (SQS, action) not in self._routes else SQS
             request.service = query_protocol.VERSIONS.get(str(form.get("Version")), usual)
+        is_to_queue = form is not None and _QUEUE_PATH.match(http.target)
         if not action:
+            if is_to_queue:
+                raise AwsError("UnknownOperationException", "The request has no Action.")
             raise AwsError("MissingAction", "The request has no Action. This port serves SQS and SNS clients.")
-        if (request.service, action) not in self._routes:
+        if (request.service, action) not in self._routes or (
+            is_to_queue and action in ("CreateQueue", "ListQueues")
+        ):
             raise AwsError("InvalidAction", f"The action {action[:100]} is not valid for this endpoint.")
         request.action = action
         http.long_poll = action == "ReceiveMessage"

@@ -24,6 +24,12 @@ _SQS_CODES = {shape: _PREFIX + shape for shape in _PREFIXED} | {
     "QueueDoesNotExist": _PREFIX + "NonExistentQueue",
     "QueueNameExists": "QueueAlreadyExists",
 }
+_JSON_TYPES = {
+    "InvalidParameterValue": "InvalidParameterValueException",
+    "MissingParameter": "MissingRequiredParameterException",
+}
+_THROTTLING = "RequestThrottled", "Throttling"
+"""For SQS and for SNS. Every SDK retries these codes. Few retry `Throttled`, which SNS's own model lists."""
 _STATUSES = {
     "AccessDenied": 403,
     "AuthorizationError": 403,
@@ -42,7 +48,8 @@ _STATUSES = {
     "ReceiptHandleIsInvalid": 404,
     "ResourceNotFound": 404,
     "ResourceNotFoundException": 404,
-    "Throttled": 429,
+    "UnknownOperationException": 404,
+    "Throttling": 429,
     "InternalError": 500,
     "ServiceUnavailable": 503,
 }
@@ -54,9 +61,9 @@ _SHAPES: dict[type[PlaitError], tuple[str, str]] = {
     errors.PermissionDenied: ("AccessDenied", "AuthorizationError"),
     errors.AuthenticationFailed: ("InvalidClientTokenId", "InvalidClientTokenId"),
     errors.LeaseLost: ("MessageNotInflight", "InvalidParameter"),
-    errors.LimitReached: ("OverLimit", "Throttled"),
-    errors.Overloaded: ("RequestThrottled", "Throttled"),
-    errors.StorageFull: ("RequestThrottled", "Throttled"),
+    errors.LimitReached: ("OverLimit", "InvalidParameter"),
+    errors.Overloaded: _THROTTLING,
+    errors.StorageFull: _THROTTLING,
     errors.StorageDamaged: ("InternalError", "InternalError"),
     errors.InternalError: ("InternalError", "InternalError"),
 }
@@ -73,8 +80,17 @@ class AwsError(Exception):
         self.status = status or _STATUSES.get(shape, 400)
 
     @property
+    def is_retriable(self) -> bool:
+        return self.status >= 500 or self.shape in _THROTTLING
+
+    @property
     def fault(self) -> str:
-        return "Sender" if self.status < 500 else "Receiver"
+        """Programs retry a failed batch entry only if the fault is not the sender's."""
+        return "Receiver" if self.is_retriable else "Sender"
+
+    @property
+    def json_type(self) -> str:
+        return "com.amazonaws.sqs#" + _JSON_TYPES.get(self.shape, self.shape)
 
     def code(self, service: str) -> str:
         """Return the code of the Query protocol, which SDKs also show for the JSON protocol."""

@@ -19,7 +19,7 @@ def ordering_headers(
     attributes: Mapping[str, str], body: bytes, group_id: str | None, dedup_id: str | None, delay_s: int | None
 ) -> list[tuple[str, bytes]]:
     """Check a message's ids against its queue's SQS attributes, and return the headers to add. Raises AwsError."""
-    if group_id:
+    if group_id is not None:
         _check_id("MessageGroupId", group_id)
     if attributes.get("FifoQueue") != "true":
         if dedup_id:

@@ -32,5 +32,5 @@ def encode_result(result: Result, request_id: str) -> HttpResponse:
 
 def encode_error(error: AwsError, request_id: str) -> HttpResponse:
     headers = _HEADERS % request_id.encode() + f"x-amzn-query-error: {error.code(SQS)};{error.fault}\r\n".encode()
-    body = {"__type": f"com.amazonaws.sqs#{error.shape}", "message": error.message}
+    body = {"__type": error.json_type, "message": error.message}
     return HttpResponse(error.status, headers, _encode(body))

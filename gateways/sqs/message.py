@@ -33,7 +33,8 @@ ENCODING_ATTRIBUTE = "plait.body-encoding"
 
 FORBIDDEN_CHARACTER = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 """A character that XML cannot carry, and SQS therefore refuses."""
-ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|\.|.*\.\.)[\w.-]{1,256}(?<!\.)", re.ASCII | re.IGNORECASE)
+ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|\.|.*\.\.)[\w.-]{1,256}(?<!\.)", re.IGNORECASE)
+"""AWS documents only ASCII letters, but accepts all."""
 DATA_TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 
 _RESERVED_PREFIXES = ("plait.", "sqs.", "amqp.")
@@ -75,7 +76,7 @@ def size_of(body: bytes, attributes: Mapping[str, Attribute]) -> int:
     """Return the bytes that count towards SQS's size limits."""
     size_bytes = len(body)
     for name, (data_type, value) in attributes.items():
-        size_bytes += len(name) + len(data_type.encode()) + len(value)
+        size_bytes += len((name + data_type).encode()) + len(value)
     return size_bytes
 
 
@@ -136,7 +137,7 @@ def message_of(record: Record, fallback_id: str) -> Message:
         _text(headers.get(SENDER)),
         _text(headers.get(TRACE)),
         _text(headers.get(GROUP_ID) or headers.get(delivery.GROUP)),
-        _text(headers.get(DEDUP_ID) or headers.get(delivery.DEDUP)),
+        _text(headers.get(DEDUP_ID if MESSAGE_ID in headers else delivery.DEDUP)),
     )
 
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from gateways.sqs.errors import SQS, AwsError, invalid_parameter
+from gateways.sqs.errors import SNS, SQS, AwsError, invalid_parameter
 from gateways.sqs.message import ATTRIBUTE_NAME, DATA_TYPE, FORBIDDEN_CHARACTER, Attribute
-from gateways.sqs.request import Params
+from gateways.sqs.request import TRACE_HEADER_BYTES_MAX, Params
 
 ATTRIBUTES_MAX = 10
 DATA_TYPE_CHARACTERS_MAX = 256
 VISIBILITY_S_MAX = 43_200
 NUMBER_DIGITS_MAX = 38
 TRACE_HEADER = "AWSTraceHeader"
-TRACE_HEADER_BYTES_MAX = 4_096
 
+_DECIMAL = re.compile(rb"(-?)(\d+)(\.\d*)?")
 _NUMBER = re.compile(r"[+-]?(?=\.?\d)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d{1,9}))?", re.ASCII)
 
 
@@ -31,7 +31,11 @@ def invalid_value(parameter: str, value: object, reason: str) -> AwsError:
 
 def check_range(parameter: str, value: int | None, low: int, high: int) -> None:
     if value is not None and not low <= value <= high:
-        raise invalid_value(parameter, value, f"{parameter} must be >= {low} and <= {high}")
+        reason = {
+            "MaxNumberOfMessages": f"Must be between {low} and {high}, if provided",
+            "WaitTimeSeconds": f"Must be >= {low} and <= {high}, if provided",
+        }.get(parameter, f"{parameter} must be >= {low} and <= {high}")
+        raise invalid_value(parameter, value, reason)
 
 
 def checked_body(text: str) -> bytes:
@@ -42,11 +46,11 @@ def checked_body(text: str) -> bytes:
     return text.encode()
 
 
-def checked_attributes(values: Mapping[str, AttributeValue], service: str = SQS) -> dict[str, Attribute]:
+def checked_attributes(values: Mapping[str, AttributeValue]) -> dict[str, Attribute]:
     if len(values) > ATTRIBUTES_MAX:
         message = f"Number of message attributes [{len(values)}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
-        raise invalid_parameter(service, message)
-    return {name: checked_attribute(name, value, service) for name, value in values.items()}
+        raise invalid_parameter(SQS, message)
+    return {name: checked_attribute(name, value) for name, value in values.items()}
 
 
 def checked_system_attributes(values: Mapping[str, AttributeValue]) -> dict[str, Attribute]:
@@ -60,15 +64,9 @@ def checked_system_attributes(values: Mapping[str, AttributeValue]) -> dict[str,
 
 
 def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> Attribute:
+    shape = "ParameterValueInvalid" if service == SNS else "InvalidParameterValue"
     if not ATTRIBUTE_NAME.fullmatch(name):
-        rule = "can contain A-Z, a-z, 0-9, underscore (_), hyphen (-), and period (.) characters"
-        if re.fullmatch(r"[\w.-]*", name, re.ASCII):
-            rule = (
-                "must have 1 to 256 characters, must not start with 'AWS.' or 'Amazon.', and can have periods "
-                "only singly and between other characters"
-            )
-        message = f"The message attribute name '{name:.300}' is invalid. Attribute name {rule}."
-        raise invalid_parameter(service, message)
+        raise AwsError(shape, _name_problem(name))
     data_type, text = value.data_type, value.string_value or ""
     is_binary = data_type.startswith("Binary")
     content, other = (value.binary_value, text) if is_binary else (text.encode(), value.binary_value)
@@ -77,15 +75,44 @@ def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> A
             "has an invalid message attribute type, the set of supported type prefixes is Binary, Number, and "
             "String."
         )
-    elif not content or other:
-        problem = f"must contain a non-empty {'BinaryValue' if is_binary else 'StringValue'}, and no other value."
+    elif other:
+        problem = f"with type '{data_type}' must use field '{'Binary' if is_binary else 'String'}'."
+    elif not content and service == SQS:
+        message = f"Message (user) attribute '{name}' must contain a non-empty value of type '{data_type}'."
+        raise AwsError(shape, message)
+    elif not content:
+        problem = f"must contain non-empty message attribute value for message attribute type '{data_type}'."
     elif found := FORBIDDEN_CHARACTER.search(data_type + text):
         problem = f"is invalid. {_forbidden(found[0], 'its type or value')}"
     elif data_type.startswith("Number") and not _is_number(text):
         problem = f"must be a number of at most 38 digits, from 10^-128 to 10^126 in magnitude, not '{text:.100}'."
     else:
         return Attribute(data_type, content)
-    raise invalid_parameter(service, f"The message attribute '{name}' {problem}")
+    raise AwsError(shape, f"The message attribute '{name}' {problem}")
+
+
+def _name_problem(name: str) -> str:
+    if len(name) > 256:
+        return "Length of message attribute name must be less than 256 bytes."
+    if found := re.search(r"[^\w.-]", name):
+        return (
+            f"Invalid non-alphanumeric character '#x{ord(found[0]):X}' was found in the message attribute name. "
+            "Can only include alphanumeric characters, hyphens, underscores, or dots."
+        )
+    if name != name.strip("."):
+        where = "starting" if name[0] == "." else "ending"
+        return f"Invalid message attribute name {where} with character '.' was found."
+    if ".." in name:
+        return "Message attribute name can not have successive '.' character."
+    return f"The message attribute name '{name}' is invalid: it is empty, or starts with 'AWS.' or 'Amazon.'."
+
+
+def without_padding(attribute: Attribute) -> Attribute:
+    """Remove a number's leading and trailing zeroes, as SQS does."""
+    if not attribute.data_type.startswith("Number") or not (match := _DECIMAL.fullmatch(attribute.value)):
+        return attribute
+    sign, whole, fraction = match.groups(b"")
+    return attribute._replace(value=sign + (whole.lstrip(b"0") or b"0") + fraction.rstrip(b"0").removesuffix(b"."))
 
 
 def _is_number(text: str) -> bool:

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
-from cluster.model.topic_settings import KEEPS_UNMOVED, LEASE_MS_MIN, settings_to_mapping
+from cluster.model.topic_settings import KEEPS_UNMOVED, LEASE_MS_MIN
 from gateways.sqs.errors import AwsError
 from gateways.sqs.queue import MESSAGE_BYTES_MAX, WAIT_S_MAX, SqsQueue
-from gateways.sqs.redrive_policy import ALLOW_POLICY, check_allow_policy, redrive_policy, redrive_settings
+from gateways.sqs.redrive_policy import (
+    ALLOW_POLICY,
+    REDRIVE_POLICY,
+    canonical_policy,
+    redrive_policy,
+    redrive_settings,
+)
 from gateways.sqs.request import Request
 
-REDRIVE_POLICY = "RedrivePolicy"
 RETENTION_S_DEFAULT = 4 * 24 * 3_600
 RETENTION_S_MAX = 14 * 24 * 3_600
 TEXT_CHARACTERS_MAX = 20_480
@@ -33,13 +39,15 @@ _CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoQueue": ("false", "true"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
-    "SqsManagedSseEnabled": ("false", "true"),
+    "SqsManagedSseEnabled": ("true", "false"),
 }
 """The first choice is the default."""
-_FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-_OPTIONAL = ("Policy", ALLOW_POLICY, "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds")
+_FIFO_ONLY = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
+_SSE, _KMS_KEY, _KMS_REUSE = "SqsManagedSseEnabled", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"
+_KMS_REUSE_DEFAULT = "300"
+_OPTIONAL = ("Policy", ALLOW_POLICY, REDRIVE_POLICY, _KMS_KEY, _KMS_REUSE)
 _SETTINGS = {"DelaySeconds": "delay_ms", "MessageRetentionPeriod": "max_age_ms", "VisibilityTimeout": "lease_ms"}
-SETTABLE = frozenset((*_RANGES, *_CHOICES, *_OPTIONAL, REDRIVE_POLICY))
+SETTABLE = frozenset((*_RANGES, *_CHOICES, *_OPTIONAL))
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,13 +55,17 @@ class Attributes:
     """The valid attributes of a request."""
 
     values: dict[str, str]
-    """All but the RedrivePolicy, spelled as `describe` does. An empty value removes an attribute."""
+    """Spelled as `describe` does. An empty value removes an attribute."""
     redrive: dict[str, Any]
     """The settings for the RedrivePolicy, if one was given."""
 
     def settings(self, queue: SqsQueue) -> dict[str, Any]:
         """Return the settings that give a queue these attributes. Raises AwsError."""
         values, merged = self.values, _stored(queue) | self.values
+        if values.get(_KMS_KEY):  # each kind of encryption replaces the other
+            values = {_SSE: "false"} | values
+        elif values.get(_SSE) == "true":
+            values = values | {_KMS_KEY: ""}
         if merged.get("FifoThroughputLimit") == "perMessageGroupId" and merged["DeduplicationScope"] == "queue":
             raise invalid_value("FifoThroughputLimit", "perMessageGroupId needs DeduplicationScope messageGroup")
         settings = queue.with_attributes(
@@ -68,7 +80,7 @@ class Attributes:
 
     def differences(self, queue: SqsQueue) -> list[str]:
         """Return the names of those that have another value on a queue."""
-        current = _stored(queue)
+        current = _stored(queue) | {REDRIVE_POLICY: self.values.get(REDRIVE_POLICY, "")}  # compared by effect
         names = [name for name, text in self.values.items() if current.get(name, "") != text]
         if any(getattr(queue.settings, setting) != value for setting, value in self.redrive.items()):
             names.append(REDRIVE_POLICY)
@@ -77,24 +89,30 @@ class Attributes:
 
 async def parse_attributes(request: Request, queue: SqsQueue, given: Mapping[str, str]) -> Attributes:
     """Validate the attributes for a queue. Raises AwsError."""
-    values, fifo = {name: normalize(name, text) for name, text in given.items()}, str(queue.fifo).lower()
-    if values.pop("FifoQueue", fifo) != fifo:
-        raise invalid_value("FifoQueue", "a queue's type cannot be changed")
+    values = {name: normalize(name, text) for name, text in given.items()}
     for name in () if queue.fifo else _FIFO_ONLY:
-        if values.pop(name, "false") != "false":
+        if name in values and _CHOICES[name][0] == "false":
             raise unknown_attribute(name)
-    policy = values.pop(REDRIVE_POLICY, None)
+        if name in values:
+            raise AwsError(
+                "InvalidAttributeName", f"You can specify the {name} only when FifoQueue is set to true."
+            )
+    if values.pop("FifoQueue", "true") != "true":
+        raise invalid_value("FifoQueue", "Modifying queue type is not supported")
+    policy = values.get(REDRIVE_POLICY)
     return Attributes(values, {} if policy is None else await redrive_settings(request, queue.name, policy))
 
 
 def describe(request: Request, queue: SqsQueue) -> dict[str, str]:
     """Return the settable attributes that a queue has."""
-    policy = redrive_policy(request, settings_to_mapping(queue.settings))
-    return _stored(queue) | ({REDRIVE_POLICY: policy} if policy else {})
+    values = _stored(queue) | {REDRIVE_POLICY: redrive_policy(request, queue) or ""}
+    if _KMS_KEY not in values and values[_KMS_REUSE] == _KMS_REUSE_DEFAULT:
+        del values[_KMS_REUSE]
+    return {name: text for name, text in values.items() if text}
 
 
 def _stored(queue: SqsQueue) -> dict[str, str]:
-    """Return all but the RedrivePolicy. A queue without an age limit reports SQS's longest."""
+    """Return the attributes with their defaults. A queue without an age limit reports SQS's longest."""
     settings = queue.settings
     values = {
         "DelaySeconds": _seconds(settings.delay_ms),
@@ -102,14 +120,16 @@ def _stored(queue: SqsQueue) -> dict[str, str]:
         "MessageRetentionPeriod": _seconds(settings.max_age_ms or RETENTION_S_MAX * 1_000),
         "ReceiveMessageWaitTimeSeconds": str(queue.wait_s),
         "VisibilityTimeout": _seconds(queue.visibility_ms),
+        _SSE: queue.attribute(_SSE) or ("false" if queue.attribute(_KMS_KEY) else "true"),
+        _KMS_REUSE: _KMS_REUSE_DEFAULT,
     }
-    for name in ("SqsManagedSseEnabled", *(_FIFO_ONLY if queue.fifo else ())):
-        values[name] = queue.attribute(name) or _CHOICES[name][0]
     if queue.fifo:
-        values["FifoQueue"] = "true"
-    if queue.attribute("KmsMasterKeyId"):
-        values["KmsDataKeyReusePeriodSeconds"] = "300"
-    return values | {name: text for name in _OPTIONAL if (text := queue.attribute(name))}
+        values |= {name: queue.attribute(name) or _CHOICES[name][0] for name in _FIFO_ONLY} | {"FifoQueue": "true"}
+    values |= {name: text for name in _OPTIONAL if (text := queue.attribute(name))}
+    if ALLOW_POLICY in values:  # earlier releases stored it as it was sent
+        with suppress(AwsError):
+            values[ALLOW_POLICY] = canonical_policy(ALLOW_POLICY, values[ALLOW_POLICY])
+    return values
 
 
 def parse_document(name: str, text: str) -> dict[str, Any]:
@@ -148,9 +168,9 @@ def normalize(name: str, text: str) -> str:
     if name == "Policy":
         document = parse_document(name, text)
         return msgspec.json.encode(document).decode() if document else ""
-    if name == REDRIVE_POLICY and text == "{}":
-        return ""
-    return check_allow_policy(text) if name == ALLOW_POLICY else text
+    if name in (REDRIVE_POLICY, ALLOW_POLICY):
+        return "" if text == "{}" else canonical_policy(name, text)
+    return text
 
 
 def _seconds(duration_ms: int) -> str:

@@ -55,7 +55,7 @@ async def _add(request: Request, params: AddPermission) -> Result:
         policy, labelled, others = _split(queue, params.label)
         if labelled not in ([], [statement]):  # a retry succeeds
             raise _invalid("Label", params.label, "Already exists.")
-        policy = policy or {"Version": "2012-10-17", "Id": f"{arn}/SQSDefaultPolicy"}
+        policy = policy or {"Version": "2008-10-17", "Id": f"{arn}/SQSDefaultPolicy"}
         return _with_statements(queue, policy, [*others, statement])
 
     await update_queue(request.broker, name, change)
@@ -66,7 +66,7 @@ async def _remove(request: Request, params: RemovePermission) -> Result:
     def change(queue: SqsQueue) -> dict[str, Any]:
         policy, labelled, others = _split(queue, params.label)
         if not labelled:
-            raise _invalid("Label", params.label, "can't find label on existing policy.")
+            raise _invalid("Label", params.label, "can't find label.")
         return _with_statements(queue, policy, others)
 
     await update_queue(request.broker, queue_name(params.queue_url), change)

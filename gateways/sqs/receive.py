@@ -77,7 +77,10 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         received = leased.result()
         if not received.runs:
             return {}
-        result = {"Messages": list(_messages(request, params, queue, received))}
+        groups: dict[str, list[Result]] = {}
+        for group_id, message in _messages(request, params, queue, received):
+            groups.setdefault(group_id if queue.fifo else "", []).append(message)
+        result = {"Messages": [message for group in groups.values() for message in group]}
         if visibility_ms and not attempt_id:
             return result
         action = "extend" if visibility_ms else "return"  # a repeated attempt restarts the timeout
@@ -112,7 +115,8 @@ def _settle_all(
 
 def _messages(
     request: Request, params: ReceiveMessage, queue: SqsQueue, received: ReceivedRecords
-) -> Iterator[Result]:
+) -> Iterator[tuple[str, Result]]:
+    """Yield each message with its group id."""
     cluster_id = request.broker.cluster_id
     system_names = {*params.attribute_names, *params.message_system_attribute_names}
     for partition, runs in received.runs.items():
@@ -138,7 +142,7 @@ def _messages(
                 if message.attributes and (chosen := _chosen(message.attributes, params.message_attribute_names)):
                     result["MD5OfMessageAttributes"] = attributes_md5(chosen)
                     result["MessageAttributes"] = {name: _attribute_value(each) for name, each in chosen.items()}
-                yield result
+                yield message.group_id, result
 
 
 def _derived_id(cluster_id: str, receipt: Receipt) -> str:

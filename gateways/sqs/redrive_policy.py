@@ -1,12 +1,12 @@
 """The queue attributes RedrivePolicy and RedriveAllowPolicy.
 
-A RedrivePolicy is the settings `dead_letter` and `max_deliveries`. A RedriveAllowPolicy is stored as text.
+Both are stored as AWS returns them: compact JSON with the keys in order. A RedrivePolicy takes effect through the
+settings `dead_letter` and `max_deliveries`, which other protocols can change too.
 """
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -16,15 +16,22 @@ from gateways.sqs.errors import SQS, AwsError
 from gateways.sqs.queue import FIFO_SUFFIX, SqsQueue, lookup
 from gateways.sqs.request import Request
 
+REDRIVE_POLICY = "RedrivePolicy"
 ALLOW_POLICY = "RedriveAllowPolicy"
+_NONE = {"dead_letter": None, "max_deliveries": None}
 
 
 class _Policy(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
     dead_letter_target_arn: str
     max_receive_count: Annotated[int, msgspec.Meta(ge=1, le=1_000)]
 
+    def settings(self, source: str) -> dict[str, Any]:
+        """A queue may be its own dead-letter queue, and then keeps its messages."""
+        target = arn_resource(self.dead_letter_target_arn, SQS)
+        return _NONE if target == source else {"dead_letter": target, "max_deliveries": self.max_receive_count}
 
-class _AllowPolicy(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
+
+class _AllowPolicy(msgspec.Struct, rename="camel", forbid_unknown_fields=True, omit_defaults=True):
     redrive_permission: Literal["allowAll", "denyAll", "byQueue"]
     source_queue_arns: Annotated[list[str], msgspec.Meta(max_length=10)] = []
 
@@ -32,40 +39,35 @@ class _AllowPolicy(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
 async def redrive_settings(request: Request, name: str, text: str) -> dict[str, Any]:
     """Check the RedrivePolicy of queue `name`, and return its settings. Empty text removes the policy."""
     if not text:
-        return {"dead_letter": None, "max_deliveries": None}
+        return _NONE
 
     def invalid(reason: str) -> AwsError:
-        return _invalid("RedrivePolicy", text, reason)
+        return _invalid(REDRIVE_POLICY, text, reason)
 
-    try:
-        policy = msgspec.json.decode(text, type=_Policy, strict=False)
-    except msgspec.DecodeError as error:
-        raise invalid(str(error))
+    policy = _parse_policy(text)
     target = await queue_of_arn(request, policy.dead_letter_target_arn)
     if target is None:
         raise invalid("Dead letter target does not exist")
-    if target.name == name:
-        raise invalid("A queue cannot be its own dead-letter queue")
     if name.endswith(FIFO_SUFFIX) != target.fifo:
         raise invalid("Dead-letter queue must be same type of queue as the source")
     if not _allows(target, name):
         raise invalid(f"The RedriveAllowPolicy of {target.name} does not allow {name} to use it")
-    return {"dead_letter": target.name, "max_deliveries": policy.max_receive_count}
+    return policy.settings(name)
 
 
-def redrive_policy(request: Request, settings: Mapping[str, Any]) -> str | None:
-    """Return the RedrivePolicy that a queue's settings amount to, if any."""
-    target, count = settings.get("dead_letter"), settings.get("max_deliveries")
-    if not (target and count):
-        return None
-    return json.dumps({"deadLetterTargetArn": request.arn(SQS, target), "maxReceiveCount": count})
+def redrive_policy(request: Request, queue: SqsQueue) -> str | None:
+    """Return the RedrivePolicy that a queue's settings amount to, if any, with the ARN as the client gave it."""
+    target, count = queue.settings.dead_letter, queue.settings.max_deliveries
+    if text := queue.attribute(REDRIVE_POLICY):
+        with suppress(AwsError):
+            if _parse_policy(text).settings(queue.name) == {"dead_letter": target, "max_deliveries": count}:
+                return text
+    return msgspec.json.encode(_Policy(request.arn(SQS, target), count)).decode() if target and count else None
 
 
-def check_allow_policy(text: str) -> str:
-    """Return a RedriveAllowPolicy unchanged, or raise AwsError. Empty text removes the policy."""
-    if text:
-        _parse_allow_policy(text)
-    return text
+def canonical_policy(name: str, text: str) -> str:
+    """Return a RedrivePolicy or RedriveAllowPolicy as AWS spells it. Raises AwsError."""
+    return msgspec.json.encode(_parse_allow_policy(text) if name == ALLOW_POLICY else _parse_policy(text)).decode()
 
 
 async def queue_of_arn(request: Request, arn: str) -> SqsQueue | None:
@@ -81,6 +83,13 @@ def _allows(target: SqsQueue, source: str) -> bool:
     policy = _parse_allow_policy(text)
     listed = [arn_resource(arn, SQS) for arn in policy.source_queue_arns]
     return policy.redrive_permission == "allowAll" or source in listed
+
+
+def _parse_policy(text: str) -> _Policy:
+    try:
+        return msgspec.json.decode(text, type=_Policy, strict=False)
+    except msgspec.DecodeError as error:
+        raise _invalid(REDRIVE_POLICY, text, str(error))
 
 
 def _parse_allow_policy(text: str) -> _AllowPolicy:

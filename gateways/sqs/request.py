@@ -29,6 +29,7 @@ S = TypeVar("S")
 
 TARGET_HEADER = b"x-amz-target"
 """Names the action in the JSON protocol."""
+TRACE_HEADER_BYTES_MAX = 4_096
 _CREDENTIAL_REGION = re.compile(rb"(?:/|%2F)\d{8}(?:/|%2F)([a-z0-9-]{1,32})(?:/|%2F)")
 _HOST = re.compile(rb"[\w.:\[\]-]{1,260}")
 
@@ -96,6 +97,12 @@ class Request:
         host = headers.get(b"host", b"")
         scheme = "https" if headers.get(b"x-forwarded-proto") == b"https" else self.context.scheme
         return f"{scheme}://{host.decode() if _HOST.fullmatch(host) else self.context.address}"
+
+    @property
+    def trace_header(self) -> str:
+        """The caller's X-Ray trace, which its messages carry on. One that a message cannot hold is ignored."""
+        header = self.http.headers.get(b"x-amzn-trace-id")
+        return header.decode() if header and len(header) <= TRACE_HEADER_BYTES_MAX and header.isascii() else ""
 
     def queue_url(self, name: str) -> str:
         return f"{self.endpoint}/{ACCOUNT}/{quote(name, safe='')}"

@@ -19,6 +19,7 @@ from gateways.sqs.message_checks import (
     checked_attributes,
     checked_body,
     checked_system_attributes,
+    without_padding,
 )
 from gateways.sqs.pending import Pending, on_queue, when_done
 from gateways.sqs.queue import SqsQueue
@@ -83,7 +84,10 @@ def send_message_batch(request: Request, params: SendMessageBatch) -> Pending:
         messages: list[Outgoing | AwsError] = []
         for entry in params.entries:
             if queue.fifo:  # as in AWS, an entry with wrong ids fails the whole request
-                _ordering_headers(queue, entry, b"")
+                try:
+                    _ordering_headers(queue, entry, b"")
+                except AwsError as error:
+                    raise invalid_parameter(SQS, error.message) from None
             try:
                 messages.append(_prepare(request, queue, entry))
             except AwsError as error:
@@ -106,12 +110,13 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
     """Validate and translate a message. Raises AwsError."""
     body = checked_body(content.message_body)
     check_range("DelaySeconds", content.delay_seconds, 0, DELAY_S_MAX)
-    message = Message(request.context.new_id(), body, {}, request.principal.user)
+    message = Message(request.context.new_id(), body, {}, request.principal.user, request.trace_header)
     message.group_id, message.dedup_id = content.message_group_id or "", content.message_deduplication_id or ""
     result: Result = {"MessageId": message.message_id, "MD5OfMessageBody": body_md5(body)}
     if content.message_attributes:
-        message.attributes = checked_attributes(content.message_attributes)
-        result["MD5OfMessageAttributes"] = attributes_md5(message.attributes)
+        attributes = checked_attributes(content.message_attributes)
+        result["MD5OfMessageAttributes"] = attributes_md5(attributes)
+        message.attributes = {name: without_padding(each) for name, each in attributes.items()}
     if content.message_system_attributes:
         system = checked_system_attributes(content.message_system_attributes)
         message.trace_header = system[TRACE_HEADER].value.decode()
@@ -120,7 +125,7 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
         reason = f"Message must be shorter than {queue.max_message_bytes} bytes."
         raise invalid_parameter(SQS, f"One or more parameters are invalid. Reason: {reason}")
     headers = headers_of(message)
-    if queue.fifo or message.group_id or message.dedup_id:
+    if queue.fifo or content.message_group_id is not None or message.dedup_id:
         headers += _ordering_headers(queue, content, body)
     if queue.topic and content.delay_seconds:
         raise invalid_parameter(SQS, f"{queue.name} is a topic, which cannot delay messages. Omit DelaySeconds.")

@@ -18,13 +18,19 @@ _NOT_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 def encode_result(service: str, action: str, result: Result, request_id: str) -> HttpResponse:
-    content = _element(f"{action}Result", _structure(service, action, result))
+    fields = _structure(service, action, result)
+    content = _element(f"{action}Result", fields) if fields else f"<{action}Result/>"
     metadata = _element("ResponseMetadata", _element("RequestId", request_id))
     return _response(200, service, f"{action}Response", content + metadata, request_id)
 
 
 def encode_error(service: str, error: AwsError, request_id: str) -> HttpResponse:
-    fields = {"Type": error.fault, "Code": error.code(service), "Message": error.message}
+    if error.shape == "UnknownOperationException":
+        return _response(error.status, service, error.shape, error.message, request_id)
+    message = error.message
+    if error.shape == "QueueDoesNotExist":
+        message = "The specified queue does not exist for this wsdl version."
+    fields = {"Type": error.fault, "Code": error.code(service), "Message": message}
     content = _structure(service, "", {"Error": fields, "RequestId": request_id})
     return _response(error.status, service, "ErrorResponse", content, request_id)
 

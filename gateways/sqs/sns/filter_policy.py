@@ -15,7 +15,6 @@ KEYS_MAX = 5
 COMBINATIONS_MAX = 150
 LEVELS_MAX = 20
 """Maximum nesting of keys and `$or`."""
-NUMBER_MAX = 10**9
 DECIMALS = 5
 """SNS compares numbers to this many digits after the decimal point."""
 WILDCARDS_MAX = 3
@@ -32,7 +31,9 @@ class PolicyInvalid(ValueError):
 
 
 class Condition(NamedTuple):
-    path: tuple[str, ...]
+    key: str
+    """The nested keys, joined with dots."""
+    depth: int
     tests: list[Test]
 
 
@@ -40,47 +41,58 @@ class FilterPolicy(NamedTuple):
     alternatives: list[list[Condition]]
     """A message matches if it meets every condition of one alternative."""
 
+    @property
+    def is_nested(self) -> bool:
+        return any(depth > 1 for each in self.alternatives for _, depth, _ in each)
+
     def matches(self, document: dict[str, Any]) -> bool:
         """An empty document matches nothing, not even `exists: false`."""
         return bool(document) and any(
-            all(any(test(value) for value in _values(document, path) for test in tests) for path, tests in each)
+            all(any(test(value) for value in _values(document, key) for test in tests) for key, _, tests in each)
             for each in self.alternatives
         )
 
 
 @lru_cache(maxsize=1_024)
-def compile_policy(text: str, allows_nesting: bool) -> FilterPolicy | None:
+def compile_policy(text: str) -> FilterPolicy | None:
     """Return None for an empty policy, which accepts every message. Raises PolicyInvalid."""
     try:
         policy = msgspec.json.decode(text or "{}")
     except (ValueError, RecursionError) as error:
-        raise PolicyInvalid(f"failed to parse JSON: {error}") from None
+        raise PolicyInvalid(f"failed to parse JSON. {error}") from None
     if not isinstance(policy, dict):
         raise PolicyInvalid("Filter policy must be a JSON object")
     if not policy:
         return None
     alternatives = _alternatives(policy, (), 0)
-    if not allows_nesting and any(len(path) > 1 for each in alternatives for path, _ in each):
-        raise PolicyInvalid("Filter policy scope MessageAttributes does not support nested filter policy")
     if any(len(each) > KEYS_MAX for each in alternatives):
         raise PolicyInvalid(f"Filter policy can not have more than {KEYS_MAX} keys")
-    _check_combinations(sum(prod(len(path) * len(tests) for path, tests in each) for each in alternatives))
+    _check_combinations(sum(prod(depth * len(tests) for _, depth, tests in each) for each in alternatives))
     return FilterPolicy(alternatives)
 
 
-def _values(document: dict[str, Any], path: tuple[str, ...]) -> list[Any]:
-    """Return the scalars at a path, looking into arrays, or [ABSENT]."""
-    found: list[Any] = [document]
-    for name in path:
-        members = [each[name] for each in found if isinstance(each, dict) and name in each]
-        found = []
-        while members:
-            member = members.pop()
-            if isinstance(member, list):
-                members += member
-            else:
-                found.append(member)
-    return [each for each in found if not isinstance(each, dict)] or [ABSENT]
+def _values(document: dict[str, Any], key: str) -> list[Any]:
+    """Return the scalars at a key, looking into arrays, or [ABSENT].
+
+    A dot is the same as a level of nesting, so `a.b` finds both {"a": {"b": 1}} and {"a.b": 1}.
+    """
+    found = []
+    last_dot = key.rfind(".")
+    waiting: list[tuple[Any, int]] = [(document, 0)]  # each with the index of the part of the key that is left
+    while waiting:
+        value, start = waiting.pop()
+        if isinstance(value, list):
+            waiting += [(each, start) for each in value]
+        elif not isinstance(value, dict):
+            if start > len(key):
+                found.append(value)
+        elif start <= len(key):
+            if key[start:] in value:
+                waiting.append((value[key[start:]], len(key) + 1))
+            for name in value if start <= last_dot else ():
+                if key.startswith(name + ".", start):
+                    waiting.append((value[name], start + len(name) + 1))
+    return found or [ABSENT]
 
 
 def _alternatives(policy: dict[str, Any], path: tuple[str, ...], level: int) -> list[list[Condition]]:
@@ -99,7 +111,7 @@ def _alternatives(policy: dict[str, Any], path: tuple[str, ...], level: int) -> 
         elif not rule:
             raise PolicyInvalid("Empty arrays are not allowed")
         else:
-            choices = [[Condition((*path, name), [_test(each) for each in rule])]]
+            choices = [[Condition(".".join((*path, name)), len(path) + 1, [_test(each) for each in rule])]]
         _check_combinations(len(alternatives) * len(choices))
         alternatives = [[*before, *choice] for before in alternatives for choice in choices]
     return alternatives
@@ -150,21 +162,33 @@ def _equals(expected: Any) -> Test:
 
 
 def _numeric(operand: Any) -> Test:
-    if not isinstance(operand, list) or len(operand) not in (2, 4):
-        raise PolicyInvalid("Value of numeric must be an array of one or two operators, each with a number")
-    bounds = list(zip(operand[::2], operand[1::2], strict=True))
-    for sign, bound in bounds:
-        if not isinstance(sign, str) or sign not in COMPARISONS:
-            raise PolicyInvalid(f"Unrecognized numeric range operator: {sign!s:.20}")
-        if not _is_number(bound) or abs(bound) > NUMBER_MAX:
-            raise PolicyInvalid(f"Value of {sign} must be numeric, from -{NUMBER_MAX} to {NUMBER_MAX}")
-    if len(bounds) == 2:
-        if operand[0][0] != ">" or operand[2][0] != "<":
-            raise PolicyInvalid("Bad numeric range: give the bottom with > or >=, then the top with < or <=")
+    """Compile [SIGN, NUMBER], or a range of two such pairs."""
+    if not isinstance(operand, list):
+        raise PolicyInvalid("Value of numeric must be an array.")
+    sign = operand[0] if operand else None
+    if not isinstance(sign, str):
+        raise PolicyInvalid(f"Invalid member in numeric match: {sign if operand else ']'!s:.20}")
+    if sign not in COMPARISONS:
+        raise PolicyInvalid(f"Unrecognized numeric range operator: {sign:.20}")
+    limits = [_limit(*operand[:2])]
+    if len(operand) > 2:
+        if sign[0] != ">":
+            raise PolicyInvalid("Too many elements in numeric expression")
+        if operand[2] not in ("<", "<="):
+            problem = "numeric range operator" if isinstance(operand[2], str) else "value in numeric range"
+            raise PolicyInvalid(f"Bad {problem}: {operand[2]!s:.20}")
+        limits.append(_limit(*operand[2:4]))
         if operand[1] >= operand[3]:
             raise PolicyInvalid("Bottom must be less than top")
-    limits = [(COMPARISONS[sign], round(bound, DECIMALS)) for sign, bound in bounds]
+        if len(operand) > 4:
+            raise PolicyInvalid("Too many terms in numeric range expression")
     return lambda value: _is_number(value) and all(test(round(value, DECIMALS), limit) for test, limit in limits)
+
+
+def _limit(sign: str, bound: Any = None) -> tuple[Callable[[Any, Any], bool], float]:
+    if not _is_number(bound):
+        raise PolicyInvalid(f"Value of {'equals' if sign == '=' else sign} must be numeric")
+    return COMPARISONS[sign], round(bound, DECIMALS)
 
 
 def _excluded(operand: Any) -> list[Test]:
@@ -176,7 +200,7 @@ def _excluded(operand: Any) -> list[Test]:
         if name not in TEXT_TESTS:
             raise PolicyInvalid(f"Unsupported anything-but pattern: {name:.100}")
     values = operand if isinstance(operand, list) else [operand]
-    if not values or not all(isinstance(each, str) or _is_number(each) for each in values):
+    if not values or not (name or all(isinstance(each, str) or _is_number(each) for each in values)):
         raise PolicyInvalid("Value of anything-but must be a string, a number or a non-empty array of them")
     return [_text_test(name, each) if name else _equals(each) for each in values]
 
@@ -210,10 +234,15 @@ def _wildcard(pattern: str) -> Test:
 
 
 def _cidr(block: str) -> Test:
+    if block.count("/") != 1:
+        raise PolicyInvalid("Malformed CIDR, one '/' required")
+    address, bits = block.split("/")
+    if not bits.isdecimal():
+        raise PolicyInvalid("Malformed CIDR, mask bits must be an integer")
     try:
         network = ip_network(block, strict=False)
     except ValueError:
-        raise PolicyInvalid(f"Malformed CIDR {block:.100}: use a form such as 10.0.0.0/24") from None
+        raise PolicyInvalid(f"Nonstandard IP address: {address:.100}") from None
 
     def test(value: str) -> bool:
         try:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
@@ -24,6 +25,7 @@ from gateways.sqs.sns.resources import invalid, json_object
 SUBJECT = re.compile(r"[^\x00-\x1f\x7f]{1,100}")
 ORDERING_ID = re.compile(r"[!-~]{1,128}")
 ARRAY_TYPE = "String.Array"
+NO_SIGNATURE = b64encode(b"unsigned").decode()
 
 
 class Content(Params, kw_only=True):
@@ -79,7 +81,14 @@ class Notification:
                     document[name] = msgspec.json.decode(value)
         return document
 
-    def envelope(self, topic_arn: str, unsubscribe_url: str) -> bytes:
+    def envelope(self, topic_arn: str, subscription_arn: str, endpoint: str, signature_version: str) -> bytes:
+        # Parsers of AWS's envelope require these fields, except from a FIFO topic. The signature never verifies.
+        signature = {
+            "SignatureVersion": signature_version,
+            "Signature": NO_SIGNATURE,
+            "SigningCertURL": f"{endpoint}/SimpleNotificationService-unsigned.pem",
+        }
+        quoted_arn = quote(subscription_arn, safe=":")
         fields = {
             "Type": "Notification",
             "MessageId": self.message_id,
@@ -88,7 +97,8 @@ class Notification:
             "Subject": self.subject,
             "Message": self.text,
             "Timestamp": format_time(self.time_ms),
-            "UnsubscribeURL": unsubscribe_url,
+            **({} if self.dedup_id else signature),
+            "UnsubscribeURL": f"{endpoint}/?Action=Unsubscribe&SubscriptionArn={quoted_arn}",
             "MessageAttributes": {
                 name: {
                     "Type": each.data_type,
@@ -102,13 +112,22 @@ class Notification:
         return encoded.replace("\ufffe".encode(), rb"\ufffe").replace("\uffff".encode(), rb"\uffff")
 
 
-def notification_of(content: Content, topic: str, topic_attributes: Mapping[str, str]) -> Notification:
-    """Raises AwsError."""
+def notification_of(
+    content: Content, topic: str, topic_attributes: Mapping[str, str], path: str = ""
+) -> Notification:
+    """`path` locates a batch entry in an error. Raises AwsError."""
     if content.subject is not None and not SUBJECT.fullmatch(content.subject):
-        raise invalid("Subject Reason: it must be 1 to 100 characters, without control characters")
+        raise invalid("Subject")
     text = _text(content)
     if not text:
         raise invalid("Empty message")
+    for name, attribute in content.message_attributes.items():
+        if not attribute.data_type:
+            raise AwsError(
+                "ValidationError",
+                f"1 validation error detected: Value null at '{path}messageAttributes.{name}.member.dataType' "
+                "failed to satisfy constraint: Member must not be null",
+            )
     attributes = {name: checked_attribute(name, value, SNS) for name, value in content.message_attributes.items()}
     group_id, dedup_id = content.message_group_id, content.message_deduplication_id
     for name, value in (("MessageGroupId", group_id), ("MessageDeduplicationId", dedup_id)):
@@ -121,7 +140,7 @@ def notification_of(content: Content, topic: str, topic_attributes: Mapping[str,
                 "not valid for this topic type"
             )
     elif group_id is None:
-        raise missing_group()
+        raise invalid("The MessageGroupId parameter is required for FIFO topics")
     elif dedup_id is None:
         if topic_attributes.get("ContentBasedDeduplication") != "true":
             raise invalid(
@@ -142,10 +161,6 @@ def format_time(time_ms: int) -> str:
         days, month = days - length, month + 1
     time_of_day = f"{ms // 3_600_000:02}:{ms // 60_000 % 60:02}:{ms // 1_000 % 60:02}.{ms % 1_000:03}"
     return f"{year}-{month:02}-{days + 1:02}T{time_of_day}Z"
-
-
-def missing_group() -> AwsError:
-    return invalid("The MessageGroupId parameter is required for FIFO topics")
 
 
 def _text(content: Content) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from hashlib import sha256
 from typing import NamedTuple
-from urllib.parse import quote
 
 import msgspec
 
@@ -18,7 +17,7 @@ from gateways.sqs.pending import when_done
 from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
 from gateways.sqs.request import Context, Handlers, Request, Result
 from gateways.sqs.sns.filter_policy import compile_policy
-from gateways.sqs.sns.notification import Content, Notification, missing_group, notification_of
+from gateways.sqs.sns.notification import Content, Notification, notification_of
 from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
 from node.broker.access.fanouts import Orphan, Subscriber
@@ -32,7 +31,7 @@ SEQUENCE_NUMBERS_PER_MS = 100_000
 
 
 class Publish(Content, kw_only=True):
-    topic_arn: str = ""
+    topic_arn: str | None = None
     target_arn: str = ""
     phone_number: str = ""
 
@@ -71,25 +70,29 @@ class Sequence:
 async def publish(request: Request, params: Publish) -> Result:
     if params.phone_number:
         raise invalid("PhoneNumber Reason: SMS is not supported; publish to a topic")
-    if not (params.topic_arn or params.target_arn):
+    if params.topic_arn is None and not params.target_arn:
         raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
+    if ":endpoint/" in params.target_arn:  # mobile push
+        raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
     topic = await _topic(request, params.topic_arn or params.target_arn)
     if params.size_bytes > topic.max_message_bytes:
-        raise invalid(f"Message too long: {params.size_bytes} bytes, of at most {topic.max_message_bytes}")
-    return single_result(await _send_all(request, topic, [params]))
+        raise invalid("Message too long")
+    return single_result(await _send_all(request, topic, [notification_of(params, topic.name, topic.attributes)]))
 
 
 async def publish_batch(request: Request, params: PublishBatch) -> Result:
     topic, entries = await _topic(request, params.topic_arn), params.publish_batch_request_entries
     ids = [entry.id for entry in entries]
     check_entry_ids(request, ids)
-    size_bytes = sum(entry.size_bytes for entry in entries)
-    if size_bytes > topic.max_message_bytes:
-        message = f"The batch has {size_bytes} bytes; all messages together may have {topic.max_message_bytes}."
-        raise AwsError("BatchRequestTooLong", message)
-    if topic.name.endswith(FIFO_SUFFIX) and any(entry.message_group_id is None for entry in entries):
-        raise missing_group()
-    return batch_result(request, ids, await _send_all(request, topic, [*entries]))
+    if sum(entry.size_bytes for entry in entries) > topic.max_message_bytes:
+        raise AwsError(
+            "BatchRequestTooLong", "The length of all the messages put together is more than the limit."
+        )
+    notifications = [  # unlike in SQS, an invalid entry fails the whole request
+        notification_of(entry, topic.name, topic.attributes, f"publishBatchRequestEntries.{number}.member.")
+        for number, entry in enumerate(entries, start=1)
+    ]
+    return batch_result(request, ids, await _send_all(request, topic, notifications))
 
 
 async def _topic(request: Request, arn: str) -> Topic:
@@ -104,12 +107,12 @@ async def _topic(request: Request, arn: str) -> Topic:
     return Topic(name, attributes, fanouts.subscribers(name), orphans)
 
 
-async def _send_all(request: Request, topic: Topic, contents: list[Content]) -> list[Result | Exception]:
-    """Publish the valid messages in order, and return the outcome of each."""
+async def _send_all(request: Request, topic: Topic, notifications: list[Notification]) -> list[Result | Exception]:
+    """Publish the messages in order, and return the outcome of each."""
     sent: list[tuple[Result, Promise[int]]] = []
-    for content in contents:
+    for notification in notifications:
         try:
-            sent.append(_send(request, topic, notification_of(content, topic.name, topic.attributes)))
+            sent.append(_send(request, topic, notification))
         except (AwsError, PlaitError) as error:
             sent.append(({}, rejected(error)))
     await when_done([stored for _, stored in sent], dict).wait()
@@ -132,7 +135,7 @@ def _send(request: Request, topic: Topic, notification: Notification) -> tuple[R
 
 
 def _accepts(subscriber: Subscriber | Orphan, notification: Notification) -> bool:
-    policy = compile_policy(subscriber.attributes.get(FILTER, ""), True)
+    policy = compile_policy(subscriber.attributes.get(FILTER, ""))
     if policy is None:
         return True
     reads_body = subscriber.attributes.get(SCOPE) == BODY_SCOPE
@@ -142,30 +145,33 @@ def _accepts(subscriber: Subscriber | Orphan, notification: Notification) -> boo
 def _copy(
     request: Request, topic: Topic, notification: Notification, subscriber: Subscriber
 ) -> tuple[Subscriber, bytes, Headers]:
-    message = Message(notification.message_id, notification.body, notification.attributes, request.principal.user)
-    message.group_id, message.dedup_id = notification.group_id or "", notification.dedup_id or ""
+    message = Message(request.context.new_id(), notification.body, notification.attributes)
+    message.sender, message.trace_header = request.principal.user, request.trace_header
+    if subscriber.topic.name.endswith(FIFO_SUFFIX) or not notification.dedup_id:
+        message.group_id, message.dedup_id = notification.group_id or "", notification.dedup_id or ""
     if subscriber.attributes.get(RAW) == "false":
-        arn = quote(subscription_arn(request, topic.name, subscriber.name), safe=":")
-        unsubscribe_url = f"{request.endpoint}/?Action=Unsubscribe&SubscriptionArn={arn}"
-        message.body = notification.envelope(request.arn(SNS, topic.name), unsubscribe_url)
+        arns = request.arn(SNS, topic.name), subscription_arn(request, topic.name, subscriber.name)
+        message.body = notification.envelope(
+            *arns, request.endpoint, topic.attributes.get("SignatureVersion", "1")
+        )
         message.attributes = {}
     headers = headers_of(message)
-    if message.dedup_id:
-        headers += _fifo_headers(topic, subscriber, message)
+    if notification.dedup_id:
+        headers += _fifo_headers(topic, subscriber, notification.group_id or "", notification.dedup_id)
     return subscriber, message.body, headers
 
 
-def _fifo_headers(topic: Topic, subscriber: Subscriber, message: Message) -> list[tuple[str, bytes]]:
+def _fifo_headers(topic: Topic, subscriber: Subscriber, group_id: str, dedup_id: str) -> list[tuple[str, bytes]]:
     """Each queue deduplicates for the topic, so a retry after a partial failure stores only the missing copies."""
-    if subscriber.topic.name.endswith(FIFO_SUFFIX):
-        stored = getattr(subscriber.topic.settings, "attributes", None) or {}
-        queue = {
-            "FifoQueue": "true",
-            "DeduplicationScope": stored.get(ATTRIBUTE_PREFIX + "DeduplicationScope", ""),
-        }
-        return fifo.ordering_headers(queue, message.body, message.group_id, message.dedup_id, None)
-    group = message.group_id if topic.attributes.get("FifoThroughputScope") == "MessageGroup" else ""
-    return [(delivery.DEDUP, sha256(f"{topic.name} {group} {message.dedup_id}".encode()).hexdigest().encode())]
+    by_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
+    key = sha256(f"{topic.name} {group_id if by_group else ''} {dedup_id}".encode()).hexdigest().encode()
+    if not subscriber.topic.name.endswith(FIFO_SUFFIX):
+        return [(delivery.DEDUP, key)]
+    stored = getattr(subscriber.topic.settings, "attributes", None) or {}
+    scope = stored.get(ATTRIBUTE_PREFIX + "DeduplicationScope", "")
+    if scope == "messageGroup" and not by_group:  # the queue's own key would let the topic's duplicates through
+        return [(delivery.GROUP, group_id.encode()), (delivery.DEDUP, key)]
+    return fifo.ordering_headers({"FifoQueue": "true", "DeduplicationScope": scope}, b"", group_id, dedup_id, None)
 
 
 HANDLERS: Handlers = {"Publish": publish, "PublishBatch": publish_batch}

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from hashlib import sha256
 from typing import Any, TypeVar
 
@@ -15,6 +16,7 @@ from gateways.sqs.request import Params, Request, Result
 from plait.wire.errors import NotFound
 
 PAGE_SIZE = 100
+_INVALID = "Invalid parameter: "
 T = TypeVar("T")
 
 
@@ -23,7 +25,7 @@ class TopicParams(Params):
 
 
 def invalid(reason: str) -> AwsError:
-    return AwsError("InvalidParameter", f"Invalid parameter: {reason}")
+    return AwsError("InvalidParameter", _INVALID + reason)
 
 
 def no_such_topic() -> AwsError:
@@ -31,10 +33,17 @@ def no_such_topic() -> AwsError:
 
 
 def topic_name(arn: str) -> str:
-    name = arn_resource(arn, SNS)
-    if name is None:
-        raise invalid(f"TopicArn Reason: {arn:.300} is not of the form arn:aws:sns:REGION:ACCOUNT:NAME")
-    return name
+    return resource_of("TopicArn", arn)
+
+
+def resource_of(parameter: str, arn: str) -> str:
+    """Return what follows the account in an SNS ARN. Raises AwsError."""
+    if (count := arn.count(":") + 1) < 6:
+        raise invalid(f"{parameter} Reason: An ARN must have at least 6 elements, not {count}")
+    resource = arn_resource(arn, SNS)
+    if resource is None:
+        raise invalid(f"{parameter} Reason: {arn:.300} is not of the form arn:aws:sns:REGION:ACCOUNT:NAME")
+    return resource
 
 
 async def find_topic(request: Request, arn: str) -> tuple[str, Mapping[str, str]]:
@@ -65,15 +74,24 @@ def page(items: Sequence[T], token: str) -> tuple[Sequence[T], Result]:
     return items[start:end], {"NextToken": str(end)} if end < len(items) else {}
 
 
+@contextmanager
+def in_attributes() -> Iterator[None]:
+    """Word the errors of attribute checks as AWS does for the `Attributes` of a new topic or subscription."""
+    try:
+        yield
+    except AwsError as error:
+        raise invalid(f"Attributes Reason: {error.message.removeprefix(_INVALID)}") from None
+
+
 def boolean(name: str, value: str) -> str:
     if value.lower() not in ("true", "false"):
-        raise invalid(f"Attributes Reason: {name}: Invalid value [{value:.100}]. Must be true or false.")
+        raise invalid(f"{name}: Invalid value [{value:.100}]. Must be true or false.")
     return value.lower()
 
 
 def one_of(name: str, value: str, *choices: str) -> str:
     if value not in choices:
-        raise invalid(f"Attributes Reason: {name}: Invalid value [{value:.100}]. Use {' or '.join(choices)}.")
+        raise invalid(f"{name}: Invalid value [{value:.100}]. Please use either {' or '.join(choices)}")
     return value
 
 
@@ -86,8 +104,13 @@ def json_object(text: str) -> dict[str, Any] | None:
     return value if isinstance(value, dict) else None
 
 
+def is_same(current: str | None, given: str | None) -> bool:
+    """Compare two values of an attribute. Policies that differ only in spacing or key order are the same."""
+    return (json_object(current or "") or current or None) == (json_object(given or "") or given or None)
+
+
 def policy(name: str, value: str) -> str:
     """Check that a policy is empty or a JSON object."""
     if value and json_object(value) is None:
-        raise invalid(f"Attributes Reason: {name}: failed to parse JSON. It must be an object.")
+        raise invalid(f"{name}: failed to parse JSON. It must be an object.")
     return value

@@ -7,21 +7,25 @@ from contextlib import suppress
 
 import msgspec
 
+from cluster.model.names import check_queue_name
 from gateways.sqs.addresses import ACCOUNT, arn_resource
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.failover import retrying
-from gateways.sqs.queue import FIFO_SUFFIX, lookup
+from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.filter_policy import PolicyInvalid, compile_policy
 from gateways.sqs.sns.resources import (
     TopicParams,
     boolean,
     find_topic,
+    in_attributes,
     invalid,
+    is_same,
     json_object,
     one_of,
     page,
     policy,
+    resource_of,
     subscription_arn,
     subscription_id,
 )
@@ -35,6 +39,9 @@ FILTER = "FilterPolicy"
 SCOPE = "FilterPolicyScope"
 REDRIVE = "RedrivePolicy"
 BODY_SCOPE, ATTRIBUTES_SCOPE = "MessageBody", "MessageAttributes"
+ENDPOINT = "Endpoint"
+"""Stored if the queue's ARN names another region or account, so that the client reads back what it sent."""
+OTHER_PROTOCOLS = ("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms")
 
 
 class Subscribe(TopicParams):
@@ -44,11 +51,11 @@ class Subscribe(TopicParams):
 
 
 class SubscriptionParams(Params):
-    subscription_arn: str
+    subscription_arn: str | None = None
 
 
 class SetSubscriptionAttributes(SubscriptionParams):
-    attribute_name: str
+    attribute_name: str = ""
     attribute_value: str = ""
 
 
@@ -62,25 +69,34 @@ class ListSubscriptionsByTopic(TopicParams):
 
 async def subscribe(request: Request, params: Subscribe) -> Result:
     topic, _ = await find_topic(request, params.topic_arn)
+    with in_attributes():
+        given = _checked(params.attributes, {})
+    if params.protocol in OTHER_PROTOCOLS:
+        raise invalid(f"Protocol Reason: {params.protocol} is not supported; subscribe a queue with sqs")
     if params.protocol != SQS:
-        raise invalid(f"Protocol Reason: {params.protocol:.100} is not supported; subscribe a queue with sqs")
+        raise invalid(f"Amazon SNS does not support this protocol string: {params.protocol:.100}")
     queue = arn_resource(params.endpoint, SQS)
     if queue is None:
         raise invalid("SQS endpoint ARN")
     if request.broker.topology.topic(queue) is None:
-        raise invalid(f"SQS endpoint ARN Reason: queue {queue:.300} does not exist; create it first")
+        check_queue_name(queue)
     if queue.endswith(FIFO_SUFFIX) and not topic.endswith(FIFO_SUFFIX):
         raise invalid(
             "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
         )
-    given = _checked(params.attributes, {})
-    attributes = {RAW: "false"} | given | _dead_letter(request, topic, given)
+    attributes = {
+        RAW: "false",
+        ENDPOINT: None if params.endpoint == request.arn(SQS, queue) else params.endpoint,
+        "SubscriptionPrincipal": f"arn:aws:iam::{ACCOUNT}:user/{request.principal.user or 'anonymous'}",
+        **given,
+        **_dead_letter(topic, queue, given),
+    }
     try:
         await request.broker.fanouts.configure(topic, attributes, queue=queue, create=True).wait()
     except LimitReached as error:
         raise AwsError("SubscriptionLimitExceeded", error.message) from None
     current = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE, **request.broker.fanouts.bindings(topic).get(queue, {})}
-    if not all(_is_same(current.get(name), value) for name, value in given.items()):
+    if not all(is_same(current.get(name), value) for name, value in given.items()):
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
     return {"SubscriptionArn": subscription_arn(request, topic, queue)}
 
@@ -104,16 +120,16 @@ async def list_subscriptions_by_topic(request: Request, params: ListSubscription
 async def get_subscription_attributes(request: Request, params: SubscriptionParams) -> Result:
     topic, queue, stored = await _find(request, params)
     attributes = {"PendingConfirmation": "false", "ConfirmationWasAuthenticated": "true", RAW: "true"}
+    attributes |= {name: value for name, value in stored.items() if name not in (DEAD_LETTER, SCOPE)}
     if FILTER in stored:
-        attributes[SCOPE] = ATTRIBUTES_SCOPE
-    attributes |= {name: value for name, value in stored.items() if name != DEAD_LETTER}
-    return {"Attributes": _summary(request, topic, queue) | attributes}
+        attributes[SCOPE] = stored.get(SCOPE, ATTRIBUTES_SCOPE)
+    return {"Attributes": _summary(request, topic, queue, stored) | attributes}
 
 
 async def set_subscription_attributes(request: Request, params: SetSubscriptionAttributes) -> Result:
     topic, queue, stored = await _find(request, params)
     changes = _checked({params.attribute_name: params.attribute_value}, stored)
-    changes |= _dead_letter(request, topic, changes)
+    changes |= _dead_letter(topic, queue, changes)
     await request.broker.fanouts.configure(topic, changes, queue=queue).wait()
     return {}
 
@@ -125,22 +141,26 @@ def _checked(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, 
         if name == RAW:
             changes[name] = boolean(name, value)
         elif name == SCOPE:
-            changes[name] = one_of(name, value, ATTRIBUTES_SCOPE, BODY_SCOPE)
+            changes[name] = one_of(name, value, BODY_SCOPE, ATTRIBUTES_SCOPE)
         elif name in ("DeliveryPolicy", REDRIVE):
             changes[name] = policy(name, value) or None
+        elif name in ("ReplayPolicy", "SubscriptionRoleArn"):
+            raise invalid(f"AttributeName Reason: {name} is not supported")
         elif name != FILTER:
-            raise invalid(f"AttributeName Reason: {name:.100} is not supported, or cannot be changed")
+            raise invalid("AttributeName")
     merged = {**current, **given}
     try:
-        compiled = compile_policy(merged.get(FILTER, ""), merged.get(SCOPE) == BODY_SCOPE)
+        compiled = compile_policy(merged.get(FILTER, ""))
     except PolicyInvalid as error:
         raise invalid(f"{FILTER}: {error}") from None
+    if compiled is not None and compiled.is_nested and merged.get(SCOPE) != BODY_SCOPE:
+        raise invalid(f"Filter policy scope {ATTRIBUTES_SCOPE} does not support nested filter policy")
     if FILTER in given:
         changes[FILTER] = None if compiled is None else given[FILTER]
     return changes
 
 
-def _dead_letter(request: Request, topic: str, changes: Mapping[str, str | None]) -> dict[str, str | None]:
+def _dead_letter(topic: str, subscriber: str, changes: Mapping[str, str | None]) -> dict[str, str | None]:
     """Check a RedrivePolicy among `changes`, and return the attribute that names its queue."""
     if REDRIVE not in changes:
         return {}
@@ -149,25 +169,21 @@ def _dead_letter(request: Request, topic: str, changes: Mapping[str, str | None]
         return {DEAD_LETTER: None}
     queue = arn_resource(str(document.get("deadLetterTargetArn")), SQS)
     if queue is None:
-        raise invalid(f"{REDRIVE}: deadLetterTargetArn must be the ARN of a queue")
-    if lookup(request.broker, queue) is None:
-        raise invalid(f"{REDRIVE}: queue {queue:.300} does not exist; create it first")
+        raise invalid(f"{REDRIVE}: deadLetterTargetArn is an invalid arn")
+    if subscriber.endswith(FIFO_SUFFIX) and not queue.endswith(FIFO_SUFFIX):
+        raise invalid(f"{REDRIVE}: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
     if queue.endswith(FIFO_SUFFIX) and not topic.endswith(FIFO_SUFFIX):
         raise invalid(f"{REDRIVE}: {queue} is a FIFO queue; use a standard queue for a standard topic")
     return {DEAD_LETTER: queue}
 
 
-def _is_same(current: str | None, given: str | None) -> bool:
-    """Policies that differ only in spacing or key order are the same."""
-    return (json_object(current or "") or current) == (json_object(given or "") or given)
-
-
 async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, str, Mapping[str, str]] | None:
     """Return a subscription's topic, queue and stored attributes."""
-    resource = arn_resource(params.subscription_arn, SNS)
-    if resource is None:
-        raise invalid(f"SubscriptionArn Reason: {params.subscription_arn:.300} is not the ARN of a subscription")
-    topic, _, wanted = resource.rpartition(":")
+    if params.subscription_arn is None:
+        raise invalid("SubscriptionArn Reason: no value for required parameter")
+    topic, _, wanted = resource_of("SubscriptionArn", params.subscription_arn).rpartition(":")
+    if not topic:
+        raise invalid("SubscriptionId")
     await request.broker.topology.refresh().wait()
     with suppress(NotFound):
         for queue, attributes in request.broker.fanouts.bindings(topic).items():
@@ -184,18 +200,17 @@ async def _find(request: Request, params: SubscriptionParams) -> tuple[str, str,
 
 
 def _listing(request: Request, topics: list[str], token: str) -> Result:
-    pairs, more = page(
-        [(topic, queue) for topic in topics for queue in request.broker.fanouts.bindings(topic)], token
-    )
-    return {"Subscriptions": [_summary(request, topic, queue) for topic, queue in pairs], **more}
+    bindings = request.broker.fanouts.bindings
+    found, more = page([(topic, *each) for topic in topics for each in bindings(topic).items()], token)
+    return {"Subscriptions": [_summary(request, *each) for each in found], **more}
 
 
-def _summary(request: Request, topic: str, queue: str) -> dict[str, str]:
+def _summary(request: Request, topic: str, queue: str, stored: Mapping[str, str]) -> dict[str, str]:
     return {
         "SubscriptionArn": subscription_arn(request, topic, queue),
         "Owner": ACCOUNT,
         "Protocol": SQS,
-        "Endpoint": request.arn(SQS, queue),
+        ENDPOINT: stored.get(ENDPOINT) or request.arn(SQS, queue),
         "TopicArn": request.arn(SNS, topic),
     }
 

@@ -43,6 +43,8 @@ def tag_attributes(tags: list[Tag], current: Mapping[str, str]) -> dict[str, str
                 f"of at most {VALUE_CHARACTERS_MAX}"
             )
     added = {TAG_PREFIX + tag.key: tag.value for tag in tags}
+    if len(added) < len(tags):
+        raise invalid("Duplicated keys are not allowed.")
     if sum(name.startswith(TAG_PREFIX) for name in {*current, *added}) > TAGS_MAX:
         raise AwsError("TagLimitExceeded", "Could not complete request: tag quota of per resource exceeded")
     return added

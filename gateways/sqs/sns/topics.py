@@ -15,7 +15,10 @@ from gateways.sqs.sns.resources import (
     TopicParams,
     boolean,
     find_topic,
+    in_attributes,
     invalid,
+    is_same,
+    json_object,
     one_of,
     page,
     policy,
@@ -24,17 +27,20 @@ from gateways.sqs.sns.resources import (
 from gateways.sqs.sns.tags import TAG_PREFIX, Tag, tag_attributes
 from plait.wire.errors import LimitReached, NotFound
 
-NAME = re.compile(r"[\w-]{1,255}|[\w-]{1,250}\.fifo", re.ASCII)
-NAME_RULE = (
-    "must be made up of only uppercase and lowercase ASCII letters, numbers, underscores, and hyphens, and must "
-    "be between 1 and 255 characters long."
-)
+NAME = re.compile(r"[\w-]{1,256}|[\w-]{1,251}\.fifo", re.ASCII)
 MESSAGE_SIZES = range(1_024, (1 << 20) + 1)
 STORED_ONLY = re.compile(
     "DisplayName|KmsMasterKeyId|SignatureVersion|TracingConfig|(HTTP|SQS|Lambda|Firehose|Application)"
     "(SuccessFeedbackRoleArn|SuccessFeedbackSampleRate|FailureFeedbackRoleArn)"
 )
 """Attributes that have no effect. Tools such as Terraform set them and expect to read them back."""
+DELIVERY_POLICY_DEFAULT = (
+    '{"http":{"defaultHealthyRetryPolicy":{"minDelayTarget":20,"maxDelayTarget":20,"numRetries":3,'
+    '"numMaxDelayRetries":0,"numNoDelayRetries":0,"numMinDelayRetries":0,"backoffFunction":"linear"},'
+    '"disableSubscriptionOverrides":false,'
+    '"defaultRequestPolicy":{"headerContentType":"text/plain; charset=UTF-8"}}}'
+)
+"""What AWS reports for every new topic. It applies to no queue."""
 OWNER_ACTIONS = (
     "GetTopicAttributes",
     "SetTopicAttributes",
@@ -67,18 +73,18 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
     name, given = params.name, dict(params.attributes)
     is_fifo = boolean("FifoTopic", given.pop("FifoTopic", "false")) == "true"
     if not NAME.fullmatch(name) or is_fifo != name.endswith(FIFO_SUFFIX):
-        subject = "Fifo Topic names must end with .fifo and" if is_fifo else "Topic names"
-        raise AwsError("InvalidParameter", f"{subject} {NAME_RULE}")
+        raise invalid("Topic Name")
     if params.data_protection_policy:
         raise invalid("DataProtectionPolicy Reason: data protection policies are not supported")
-    attributes = {key: _checked(name, key, value) for key, value in given.items()}
+    with in_attributes():
+        attributes = {key: _checked(name, key, value) for key, value in given.items()}
     tags = tag_attributes(params.tags, {})
     try:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
     except LimitReached as error:
         raise AwsError("TopicLimitExceeded", error.message) from None
     current = _attributes(request, name)
-    if any((current.get(key) or None) != value for key, value in attributes.items()):
+    if not all(is_same(current.get(key), value) for key, value in attributes.items()):
         raise invalid("Attributes Reason: Topic already exists with different attributes")
     if not tags.items() <= request.broker.fanouts.attributes(name).items():
         raise invalid("Tags Reason: Topic already exists with different tags")
@@ -119,21 +125,23 @@ def _checked(topic: str, name: str, value: str) -> str | None:
     if name in ("ContentBasedDeduplication", "FifoThroughputScope") and not topic.endswith(FIFO_SUFFIX):
         if name == "ContentBasedDeduplication" and boolean(name, value) == "false":
             return None
-        raise invalid(f"Attributes Reason: {name} can only be set for FIFO topics")
+        raise invalid(f"{name} can only be set for FIFO topics")
     if name == "ContentBasedDeduplication":
         return boolean(name, value)
     if name == "FifoThroughputScope":
         return one_of(name, value, "Topic", "MessageGroup")
     if name == "MaximumMessageSize":
         if not (re.fullmatch("[0-9]{1,7}", value) and int(value) in MESSAGE_SIZES):
-            raise invalid(
-                f"Attributes Reason: {name} is {value:.20}, not {MESSAGE_SIZES[0]} to {MESSAGE_SIZES[-1]}"
-            )
+            raise invalid(f"{name} is {value:.20}, not {MESSAGE_SIZES[0]} to {MESSAGE_SIZES[-1]}")
         return value
     if name in ("Policy", "DeliveryPolicy"):
-        return policy(name, value) or None
+        return msgspec.json.encode(json_object(value)).decode() if policy(name, value) else None
+    if name == "ArchivePolicy":
+        if json_object(value or "{}") == {}:
+            return None
+        raise invalid("AttributeName Reason: ArchivePolicy is not supported")
     if not STORED_ONLY.fullmatch(name):
-        raise invalid(f"AttributeName Reason: {name:.100} is not supported, or cannot be changed")
+        raise invalid("AttributeName")
     return value or None
 
 
@@ -144,6 +152,7 @@ def _attributes(request: Request, name: str) -> dict[str, str]:
         "Owner": ACCOUNT,
         "DisplayName": "",
         "Policy": _default_policy(arn),
+        "EffectiveDeliveryPolicy": fanouts.attributes(name).get("DeliveryPolicy", DELIVERY_POLICY_DEFAULT),
         "SubscriptionsConfirmed": str(fanouts.binding_count(name)),
         "SubscriptionsPending": "0",
         "SubscriptionsDeleted": "0",

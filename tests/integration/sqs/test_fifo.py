@@ -63,6 +63,19 @@ def test_receive_takes_a_whole_group_and_locks_it(queue):
     assert bodies(queue.receive()) == ["a1", "a4"]
 
 
+def test_response_lists_each_group_together(queue):
+    queue.send_batch("a1", "b1", "a2", "b2")
+    assert bodies(queue.receive()) == ["a1", "a2", "b1", "b2"]
+
+
+def test_lowering_the_delay_keeps_a_group_in_order(sqs, name):
+    queue = Queue(sqs, name, DelaySeconds="900")
+    queue.send("a1")
+    sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"DelaySeconds": "0"})
+    queue.send_batch("a2", "b1")
+    assert bodies(queue.receive()) == ["b1"]
+
+
 def test_long_poll_wakes_when_a_group_unlocks(queue):
     queue.send_batch("a1", "a2")
     (first,) = queue.receive(1)

@@ -35,6 +35,7 @@ def test_round_trip_is_lossless(sqs, url):
     body = "caf\xe9 \r\n<&> \U0001f600"
     attributes = {
         "k": text("v"),
+        "größe": text("v"),
         "price": text("-1.50e3", "Number.eur"),
         "raw": {"DataType": "Binary", "BinaryValue": b"\0\xff"},
         "readable": {"DataType": "Binary.txt", "BinaryValue": b"text"},
@@ -52,6 +53,28 @@ def test_round_trip_is_lossless(sqs, url):
     assert message["MD5OfMessageAttributes"] == sent["MD5OfMessageAttributes"]
     assert message["Attributes"]["AWSTraceHeader"] == "Root=1"
     assert abs(int(message["Attributes"]["SentTimestamp"]) / 1_000 - time.time()) < 60
+
+
+def send_trace_header(client, value):
+    client.meta.events.register(
+        "before-send", lambda request, **_: request.headers.update({"X-Amzn-Trace-Id": value})
+    )
+
+
+def test_http_trace_header_applies_unless_the_message_has_its_own(sqs, url):
+    send_trace_header(sqs, "Root=http")
+    own = {"MessageSystemAttributes": {"AWSTraceHeader": text("Root=own")}}
+    entries = [{"Id": "a", "MessageBody": "a"}, {"Id": "b", "MessageBody": "b", **own}]
+    assert "Failed" not in sqs.send_message_batch(QueueUrl=url, Entries=entries)
+    assert [each["Attributes"]["AWSTraceHeader"] for each in receive(sqs, url)] == ["Root=http", "Root=own"]
+
+
+def test_numbers_lose_leading_and_trailing_zeroes(sqs, url):
+    numbers = {"007": "7", "-01.50": "-1.5", "5.0": "5", "100": "100", "0.00": "0"}
+    attributes = {f"n{each}": text(each, "Number") for each in numbers}
+    sqs.send_message(QueueUrl=url, MessageBody="x", MessageAttributes=attributes)
+    (message,) = receive(sqs, url)
+    assert {name[1:]: each["StringValue"] for name, each in message["MessageAttributes"].items()} == numbers
 
 
 def test_attributes_come_on_request(sqs, url):
@@ -72,6 +95,7 @@ def test_attributes_come_on_request(sqs, url):
         ({"MessageBody": "\0"}, "InvalidMessageContents"),
         ({"MessageBody": "\xe9" * (1 << 19) + "x"}, "InvalidParameterValue"),
         ({"DelaySeconds": 901}, "InvalidParameterValue"),
+        ({"MessageGroupId": ""}, "InvalidParameterValue"),
         ({"MessageDeduplicationId": "a"}, "InvalidParameterValue"),
         ({"MessageSystemAttributes": {"Other": text("v")}}, "InvalidParameterValue"),
         *(

@@ -36,7 +36,7 @@ def test_a_new_queue_has_the_defaults_of_sqs(sqs, name, url):
         "MaximumMessageSize": "1048576",
         "MessageRetentionPeriod": "345600",
         "ReceiveMessageWaitTimeSeconds": "0",
-        "SqsManagedSseEnabled": "false",
+        "SqsManagedSseEnabled": "true",
         "VisibilityTimeout": "30",
     }
     assert sqs.get_queue_url(QueueName=name)["QueueUrl"] == url
@@ -70,7 +70,8 @@ def test_invalid_attributes_change_nothing(sqs, url):
         ("MessageRetentionPeriod", "59", "InvalidAttributeValue"),
         ("MaximumMessageSize", "²", "InvalidAttributeValue"),
         ("Policy", '{"a":' + "[" * 20_000, "InvalidAttributeValue"),
-        ("FifoQueue", "true", "InvalidAttributeValue"),
+        ("FifoQueue", "false", "InvalidAttributeName"),
+        ("DeduplicationScope", "queue", "InvalidAttributeName"),
         ("ContentBasedDeduplication", "true", "InvalidAttributeName"),
         ("QueueArn", "x", "InvalidAttributeName"),
     ]:
@@ -154,6 +155,44 @@ def test_a_redrive_policy_is_compared_by_meaning(sqs, name, url):
     assert json.loads(attributes(sqs, source)["RedrivePolicy"]) == policy
     sqs.set_queue_attributes(QueueUrl=source, Attributes={"RedrivePolicy": ""})
     assert "RedrivePolicy" not in attributes(sqs, source)
+
+
+def test_policies_read_back_as_compact_json_with_the_given_arn(broker, sqs, name, url):
+    arn = f"arn:aws:sqs:eu-west-1:000000000000:{name}"
+    given = {
+        "RedrivePolicy": json.dumps({"maxReceiveCount": "4", "deadLetterTargetArn": arn}, indent=2),
+        "RedriveAllowPolicy": json.dumps({"sourceQueueArns": [arn], "redrivePermission": "byQueue"}),
+    }
+    source = sqs.create_queue(QueueName=f"{name}-source", Attributes=given)["QueueUrl"]
+    assert attributes(sqs, source, *given) == {
+        "RedrivePolicy": f'{{"deadLetterTargetArn":"{arn}","maxReceiveCount":4}}',
+        "RedriveAllowPolicy": f'{{"redrivePermission":"byQueue","sourceQueueArns":["{arn}"]}}',
+    }
+    with broker.native() as client:
+        client.queue(f"{name}-source").change(max_deliveries=9)
+    assert attributes(sqs, source)["RedrivePolicy"].endswith(f':{name}","maxReceiveCount":9}}')
+
+
+def test_a_queue_that_is_its_own_dead_letter_queue_keeps_its_messages(sqs, url):
+    policy = {"deadLetterTargetArn": attributes(sqs, url)["QueueArn"], "maxReceiveCount": 1}
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": json.dumps(policy)})
+    assert json.loads(attributes(sqs, url)["RedrivePolicy"]) == policy
+    sqs.send_message(QueueUrl=url, MessageBody="x")
+    for _ in range(3):
+        assert sqs.receive_message(QueueUrl=url, VisibilityTimeout=0)["Messages"][0]["Body"] == "x"
+
+
+def test_each_kind_of_encryption_replaces_the_other(sqs, name, url):
+    sse, key, reuse = names = "SqsManagedSseEnabled", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"
+    assert sqs.create_queue(QueueName=name, Attributes={sse: "true", reuse: "300"})["QueueUrl"] == url
+    for given, expected in [
+        ({key: "k"}, {sse: "false", key: "k", reuse: "300"}),
+        ({sse: "true"}, {sse: "true"}),
+        ({key: "k", reuse: "60"}, {sse: "false", key: "k", reuse: "60"}),
+        ({key: "", reuse: "300"}, {sse: "false"}),
+    ]:
+        sqs.set_queue_attributes(QueueUrl=url, Attributes=given)
+        assert attributes(sqs, url, *names) == expected
 
 
 def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):

@@ -136,7 +136,7 @@ def test_policies_are_checked_and_sources_listed(sqs, name):
     dead = create(sqs, name, RedriveAllowPolicy=allow)
     urls = [create(sqs, f"{name}-{each}", RedrivePolicy=policy(name, 5)) for each in "aba"][:2]
     found = sqs.get_queue_attributes(QueueUrl=urls[0], AttributeNames=["All"])["Attributes"]
-    assert found["RedrivePolicy"] == policy(name, 5)
+    assert found["RedrivePolicy"] == policy(name, 5).replace(" ", "")
     for queue, attribute, text, reason in [
         ("c", "RedrivePolicy", policy(name), "does not allow"),
         ("c", "RedrivePolicy", policy(f"{name}-missing"), "does not exist"),

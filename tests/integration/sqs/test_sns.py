@@ -5,10 +5,12 @@ from contextlib import closing
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
+from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests.integration.sqs.broker import running_broker
 from tests.integration.sqs.test_auth import client_of, new_user
+from tests.integration.sqs.test_messages import send_trace_header
 from tests.integration.sqs.test_protocols import metric
 from tests.integration.sqs.test_redrive import wait_for
 from tests.integration.test_authentication import ADMIN, password_flags
@@ -45,7 +47,8 @@ def text(value):
     return {"DataType": "String", "StringValue": value}
 
 
-def test_envelope_and_raw_delivery(sns, sqs, name):
+def test_envelope_and_raw_delivery(broker, sns, sqs, name):
+    send_trace_header(sns, "Root=1")
     topic = sns.create_topic(Name=name)["TopicArn"]
     wrapped, _ = subscribed(sns, sqs, topic, name)
     raw, raw_arn = subscribed(sns, sqs, topic, f"{name}-raw", RawMessageDelivery="true")
@@ -56,6 +59,8 @@ def test_envelope_and_raw_delivery(sns, sqs, name):
     assert (message["Body"], message["MessageAttributes"]) == ("<hé>\r\n", attributes)
     [message] = received(sqs, wrapped)
     assert "MessageAttributes" not in message
+    assert message["MessageId"] != sent["MessageId"]
+    assert message["Attributes"]["AWSTraceHeader"] == "Root=1"
     envelope = json.loads(message["Body"])
     assert envelope.pop("Timestamp").endswith("Z")
     build_opener(ProxyHandler({})).open(envelope.pop("UnsubscribeURL"), timeout=10).close()
@@ -64,6 +69,9 @@ def test_envelope_and_raw_delivery(sns, sqs, name):
         "MessageId": sent["MessageId"],
         "TopicArn": topic,
         "Subject": "Hi",
+        "SignatureVersion": "1",
+        "Signature": "dW5zaWduZWQ=",
+        "SigningCertURL": f"{broker.endpoint}/SimpleNotificationService-unsigned.pem",
         "Message": "<hé>\r\n",
         "MessageAttributes": {"a": {"Type": "String", "Value": "é"}, "b": {"Type": "Binary", "Value": "AA=="}},
     }
@@ -83,11 +91,12 @@ def test_filter_policies_and_batches(sns, sqs, name):
         {"Id": "red", "Message": "not JSON", "MessageAttributes": {"colour": text("red")}},
         {"Id": "large", "Message": '{"a": {"n": 6}}', "MessageAttributes": {"colour": text("blue")}},
         {"Id": "neither", "Message": '{"a": {"n": 5}}'},
-        {"Id": "empty", "Message": ""},
     ]
+    invalid = [*entries, {"Id": "empty", "Message": ""}]
+    assert code(sns.publish_batch, TopicArn=topic, PublishBatchRequestEntries=invalid) == "InvalidParameter"
     result = sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)
     assert [each["Id"] for each in result["Successful"]] == ["red", "large", "neither"]
-    assert [(each["Id"], each["Code"]) for each in result["Failed"]] == [("empty", "InvalidParameter")]
+    assert result["Failed"] == []
     assert (bodies(sqs, red), bodies(sqs, large)) == (["not JSON"], ['{"a": {"n": 6}}'])
 
     change = {"SubscriptionArn": arn, "AttributeName": "FilterPolicy"}
@@ -109,8 +118,65 @@ def test_fifo_topic_orders_and_deduplicates(sns, sqs, name):
     messages = received(sqs, ordered)
     assert [json.loads(each["Body"])["Message"] for each in messages] == ["a", "b", "c"]
     assert {each["Attributes"]["MessageGroupId"] for each in messages} == {"g"}
-    assert bodies(sqs, standard) == ["a", "b", "c"]
+    messages = received(sqs, standard)
+    assert [each["Body"] for each in messages] == ["a", "b", "c"]
+    assert messages[0]["Attributes"].keys().isdisjoint(("MessageGroupId", "MessageDeduplicationId"))
     assert code(sns.publish, TopicArn=topic, Message="no group") == "InvalidParameter"
+
+
+@pytest.mark.parametrize(("scope", "expected"), [("Topic", ["a"]), ("MessageGroup", ["a", "b"])])
+def test_fifo_topic_deduplicates_in_its_own_scope(sns, sqs, name, scope, expected):
+    topic = sns.create_topic(Name=f"{name}.fifo", Attributes=FIFO | {"FifoThroughputScope": scope})["TopicArn"]
+    url, _ = subscribed(sns, sqs, topic, f"{name}.fifo", RawMessageDelivery="true")
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"DeduplicationScope": "messageGroup"})
+    for group in "aab":
+        sns.publish(TopicArn=topic, Message=group, MessageGroupId=group, MessageDeduplicationId="same")
+    assert bodies(sqs, url) == expected
+
+
+@pytest.mark.parametrize("mode", ["legacy", "standard"])
+def test_sdk_retries_a_throttled_publish(broker, sns, sqs, name, mode):
+    with broker.native() as client:
+        client.queue(name, max_backlog_records=1, overflow="refuse")
+    topic = sns.create_topic(Name=name)["TopicArn"]
+    url, _ = subscribed(sns, sqs, topic, name, RawMessageDelivery="true")
+    sns.publish(TopicArn=topic, Message="first")
+    errors = []
+
+    def make_room(response, **_):
+        if error := response[1].get("Error"):
+            errors.append((error["Code"], error["Type"]))
+            sqs.purge_queue(QueueUrl=url)
+
+    with closing(broker.client("sns", config=Config(retries={"mode": mode}, proxies={}))) as retrying:
+        retrying.meta.events.register("needs-retry", make_room)
+        retrying.publish(TopicArn=topic, Message="second")
+    assert (set(errors), bodies(sqs, url)) == ({("Throttling", "Receiver")}, ["second"])
+
+
+def test_attributes_read_back_as_aws_returns_them(sns, name):
+    given = {"Policy": '{"Version": "2012-10-17", "Statement": []}'}
+    topic = sns.create_topic(Name=name, Attributes=given)["TopicArn"]
+    assert sns.create_topic(Name=name, Attributes=given)["TopicArn"] == topic
+    assert sns.get_topic_attributes(TopicArn=topic)["Attributes"]["Policy"] == given["Policy"].replace(" ", "")
+
+    endpoint, scope = f"arn:aws:sqs:eu-west-1:000000000000:{name}", {"FilterPolicyScope": "MessageBody"}
+    arn = sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=endpoint, Attributes=scope)["SubscriptionArn"]
+    assert sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"][0]["Endpoint"] == endpoint
+    assert "FilterPolicyScope" not in sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]
+    sns.set_subscription_attributes(SubscriptionArn=arn, AttributeName="FilterPolicy", AttributeValue='{"a": [1]}')
+    expected = scope | {"Endpoint": endpoint, "FilterPolicy": '{"a": [1]}'}
+    assert expected.items() <= sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"].items()
+
+
+def test_subscription_may_come_before_its_queues(sns, sqs, name):
+    topic = sns.create_topic(Name=name)["TopicArn"]
+    attributes = {"RawMessageDelivery": "true", "RedrivePolicy": redrive_to(f"{name}-dead")}
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=topic.replace(":sns:", ":sqs:"), Attributes=attributes)
+    for queue in f"{name}-dead", name:
+        url = sqs.create_queue(QueueName=queue)["QueueUrl"]
+        sns.publish(TopicArn=topic, Message=queue)
+        assert bodies(sqs, url) == [queue]
 
 
 def test_topic_lifecycle_and_tags(sns, sqs, name):
@@ -153,7 +219,7 @@ def test_subscription_outlives_its_queue(broker, sns, sqs, name):
     sqs.delete_queue(QueueUrl=url)
     sns.publish(TopicArn=topic, Message="dropped")
     change = {"SubscriptionArn": arn, "AttributeName": "RedrivePolicy"}
-    for bad in (redrive_to(f"{name}-missing"), '{"deadLetterTargetArn": 1}'):
+    for bad in (redrive_to(f"{name}.fifo"), '{"deadLetterTargetArn": 1}'):
         assert code(sns.set_subscription_attributes, **change, AttributeValue=bad) == "InvalidParameter"
     sns.set_subscription_attributes(**change, AttributeValue=redrive_to(f"{name}-dead"))
     sns.publish(TopicArn=topic, Message="dead letter")
@@ -171,16 +237,19 @@ def test_invalid_requests_change_nothing(sns, sqs, name):
     sqs.create_queue(QueueName=f"{name}.fifo", Attributes={"FifoQueue": "true"})
     for call, params in [
         (sns.subscribe, {"Protocol": "email", "Endpoint": "kim@example.com"}),
-        (sns.subscribe, {"Protocol": "sqs", "Endpoint": f"{arn}-missing"}),
+        (sns.subscribe, {"Protocol": "sqs", "Endpoint": arn.replace(name, "plait.internal")}),
         (sns.subscribe, {"Protocol": "sqs", "Endpoint": f"{arn}.fifo"}),
         (sns.subscribe, {"Protocol": "sqs", "Endpoint": arn, "Attributes": {"RawMessageDelivery": "true"}}),
-        (sns.set_topic_attributes, {"AttributeName": "ArchivePolicy", "AttributeValue": "{}"}),
+        (sns.set_topic_attributes, {"AttributeName": "ArchivePolicy", "AttributeValue": '{"a": 1}'}),
         (sns.publish, {"Message": "x" * 262_145}),
         (sns.publish, {"Message": "m", "MessageDeduplicationId": "d"}),
         (sns.publish, {"Message": "{}", "MessageStructure": "json"}),
-        (sns.publish, {"Message": "m", "MessageAttributes": {"n": {"DataType": "Number", "StringValue": "x"}}}),
     ]:
         assert code(call, TopicArn=topic, **params) == "InvalidParameter", params
+    number = {"n": {"DataType": "Number", "StringValue": "x"}}
+    assert code(sns.publish, TopicArn=topic, Message="m", MessageAttributes=number) == "ParameterValueInvalid"
+    assert code(sns.tag_resource, ResourceArn=topic, Tags=[{"Key": "a", "Value": "1"}] * 2) == "InvalidParameter"
+    assert code(sns.unsubscribe, SubscriptionArn=topic) == "InvalidParameter"
     assert len(sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]) == 1
     assert bodies(sqs, url) == []
 

@@ -145,8 +145,8 @@ def test_bad_query_requests(form, code):
 @pytest.mark.parametrize(
     ("body", "shape"),
     [
-        (b"", "MissingParameter"),
-        (b'{"QueueUrl": 1}', "InvalidParameterValue"),
+        (b"", "MissingRequiredParameterException"),
+        (b'{"QueueUrl": 1}', "InvalidParameterValueException"),
         (b'{"QueueUrl": "\xff"}', "SerializationException"),
         (b'{"x":' + b"[" * 100_000, "SerializationException"),
     ],
@@ -162,7 +162,7 @@ def test_bad_json_requests(body, shape):
     [
         (errors.NotFound, 400, b"AWS.SimpleQueueService.NonExistentQueue;Sender"),
         (errors.PermissionDenied, 403, b"AccessDenied;Sender"),
-        (errors.Overloaded, 403, b"RequestThrottled;Sender"),
+        (errors.Overloaded, 403, b"RequestThrottled;Receiver"),
         (errors.NotLeader, 503, b"ServiceUnavailable;Receiver"),
         (errors.OutcomeUnknown, 503, b"ServiceUnavailable;Receiver"),
         (errors.RecordTooLarge, 400, b"InvalidParameterValue;Sender"),

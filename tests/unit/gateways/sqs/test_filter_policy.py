@@ -9,7 +9,7 @@ from gateways.sqs.sns.filter_policy import OPERATORS, PolicyInvalid, compile_pol
 
 
 def matches(policy, document):
-    return compile_policy(json.dumps(policy), True).matches(document)
+    return compile_policy(json.dumps(policy)).matches(document)
 
 
 @pytest.mark.parametrize(
@@ -18,6 +18,7 @@ def matches(policy, document):
         ("a", ["a", ["b", "a"]], ["A", [], {"a": "a"}]),
         (1, [1, 1.0], ["1", True]),
         (1.123451, [1.12345, 1.123449], [1.12346, 10**400]),
+        ({"numeric": [">", 10**12]}, [10**12 + 1], [10**12]),
         (True, [True], [1, "true"]),
         (None, [None], ["", 0]),
         ({"prefix": "ab"}, ["ab", "abc"], ["cab", 1]),
@@ -41,6 +42,13 @@ def test_exists_false_needs_another_key():
     assert [matches(policy, each) for each in ({"other": 1}, {"k": 1}, {})] == [True, False, False]
 
 
+@pytest.mark.parametrize("policy", [{"a.b.c": [1]}, {"a": {"b.c": [1]}}, {"a": {"b": {"c": [1]}}}])
+def test_a_dot_in_a_key_equals_a_level_of_nesting(policy):
+    accepted = [{"a.b.c": 1}, {"a.b": {"c": 1}}, {"a": [{"b.c": [2, 1]}]}, {"a.b.c": 2, "a": {"b": {"c": 1}}}]
+    refused = [{"a.b": 1}, {"a.b.c.d": 1}, {"a.b.c": {"": 1}}, {"ab": {"c": 1}}, {"a": {"b": {"c": 2}}}]
+    assert [each for each in accepted + refused if matches(policy, each)] == accepted
+
+
 def test_keys_combine_with_and_and_or():
     policy = {"a": [1], "$or": [{"b": [2]}, {"c": {"d": [3]}}]}
     assert matches(policy, {"a": 1, "b": 2})
@@ -55,17 +63,19 @@ def test_keys_combine_with_and_and_or():
         ([], "JSON object"),
         ({"a": "b"}, "object or an array"),
         ({"a": []}, "Empty arrays"),
-        ({"a": {"b": [1]}}, "nested"),
         ({name: [1] for name in "abcdef"}, "5 keys"),
         ({"a": list(range(13)), "b": list(range(12))}, "too complex"),
         ({"a": [{"numeric": [">", 2, "<", 1]}]}, "Bottom"),
+        ({"a": [{"numeric": []}]}, "Invalid member"),
+        ({"a": [{"numeric": ["<", 2, ">", 1]}]}, "Too many elements"),
+        ({"a": [{"numeric": [">", 1, "<"]}]}, "Value of < must be numeric"),
         ({"a": [{"regex": "."}]}, "regex"),
         ({"a": [{"cidr": "x"}]}, "CIDR"),
     ],
 )
 def test_invalid_policies(policy, reason):
     with pytest.raises(PolicyInvalid, match=reason):
-        compile_policy(json.dumps(policy), False)
+        compile_policy(json.dumps(policy))
 
 
 def test_wildcards_agree_with_fnmatch():
