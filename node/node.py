@@ -480,7 +480,14 @@ class Node:
         replicas.coordinators.send_marker = lambda group, *fields: rpc.call(group, TransactionMarkerRpc(*fields))
         incarnation = incarnation_of(metadata.node_id, metadata.incarnation)
         forwarder = self.forwarder = PublishForwarder(
-            self.host, leaders, replicas, deleted, peers, incarnation, self.pressure
+            self.host,
+            leaders,
+            replicas,
+            deleted,
+            peers,
+            incarnation,
+            self.pressure,
+            lambda: metadata.catalogue.features,
         )
         rpc_server = self.rpc_server = RpcServer(peers, replicas, deleted)
         replicas.on_closed = [forwarder.forget, leaders.forget, rpc_server.forget]

@@ -7,50 +7,40 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-
-import trio
+from typing import Any
 
 from gateways.amqp import frames, methods
-from gateways.amqp.channel import Channel, ChannelState, all_done
+from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.limits import HELD_BYTES_MAX
 from gateways.amqp.parser import Publish
+from node.broker import FlowControl, is_queue_full
 from plait.wire.errors import NotFound, Overloaded, PermissionDenied, PlaitError, StorageFull
 from replication.runtime.actor import Promise
 from replication.runtime.turn import Stage
 
-RETRY_MIN_S = 0.05
-RETRY_MAX_S = 1.0
-
-Store = Callable[[], Promise[int]]
+Store = Callable[[FlowControl], Promise[int]]
 """Passes a message to the broker. The result is the number of copies stored."""
-
-
-class _Pending:
-    __slots__ = ("promise", "publish", "size_bytes", "store")
-
-    def __init__(self, publish: Publish, store: Store, size_bytes: int, promise: Promise[int] | None) -> None:
-        self.publish = publish
-        self.store = store
-        self.size_bytes = size_bytes
-        self.promise = promise
-        """None while the message waits behind one that is being retried."""
 
 
 class PublishTracker(ChannelState):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self.confirming = False
-        self._pending: deque[_Pending] = deque()
+        self._pending: deque[tuple[Publish, int, Promise[int]]] = deque()
+        """Each publish with its size in bytes and its result."""
         self._reported = 0
         """The number of the last publish whose confirm was sent."""
         self._idle: Promise[None] | None = None
-        self._retrying: trio.CancelScope | None = None
+        self._flow = FlowControl(self._on_wait, unacknowledged=True)
 
     def add(self, publish: Publish, store: Store, size_bytes: int) -> None:
-        promise = store() if self._retrying is None else None
-        self._pending.append(_Pending(publish, store, size_bytes, promise))
+        if self._flow.unacknowledged and (self.confirming or self.channel.transaction is not None):
+            self._flow = self._flow._replace(unacknowledged=False)
+        promise = store(self._flow)
+        self._pending.append((publish, size_bytes, promise))
         self.channel.session.hold(size_bytes)
-        if promise is not None and len(self._pending) == 1:
+        if len(self._pending) == 1:
             promise.then(self._on_oldest_done)
 
     def in_flight(self) -> Promise[None] | None:
@@ -60,9 +50,7 @@ class PublishTracker(ChannelState):
 
     def close(self) -> None:
         """Stop tracking. The broker still stores the messages that it has."""
-        if self._retrying is not None:
-            self._retrying.cancel()
-        size_bytes = sum(pending.size_bytes for pending in self._pending)
+        size_bytes = sum(size_bytes for _, size_bytes, _ in self._pending)
         self._pending.clear()
         self._release(size_bytes)
 
@@ -74,24 +62,21 @@ class PublishTracker(ChannelState):
         """Report the outcomes that are known, and watch the oldest publish that remains."""
         waiting, stored, size_bytes = self._pending, 0, 0
         try:
-            while waiting and (promise := waiting[0].promise) is not None:
+            while waiting:
+                publish, publish_bytes, promise = waiting[0]
                 if not promise.done:
                     promise.then(self._on_oldest_done)
                     break
-                if _should_retry(promise.error):
-                    self._retrying = trio.CancelScope()
-                    self.channel.session.env.tasks.spawn("amqp publish retry", self._retry, self._retrying)
-                    break
-                pending = waiting.popleft()
-                size_bytes += pending.size_bytes
+                waiting.popleft()
+                size_bytes += publish_bytes
                 if promise.error is not None:
                     earlier, stored = stored, 0
                     self._confirm(earlier, True)
-                    self._refuse(pending.publish, promise.error)
+                    self._refuse(publish, promise.error)
                     continue
-                if not promise.value and pending.publish.method.mandatory:
+                if not promise.value and publish.method.mandatory:
                     self._confirm(stored, True)  # some clients attribute a return to the next confirm
-                    self._return(pending.publish)
+                    self._return(publish)
                     self._confirm(1, True)
                     stored = 0
                 else:
@@ -119,7 +104,7 @@ class PublishTracker(ChannelState):
         self.channel.send_content(method, publish.properties, publish.body)
 
     def _refuse(self, publish: Publish, error: Exception) -> None:
-        """Send basic.nack, or raise the error that closes the channel."""
+        """Send basic.nack, drop the message, or raise the error that closes the channel."""
         exchange = publish.method.exchange
         if isinstance(error, NotFound) and exchange:
             raise self.channel.not_found("exchange", exchange)
@@ -129,47 +114,21 @@ class PublishTracker(ChannelState):
         if not (isinstance(error, PlaitError) and error.retriable):
             raise error
         if not self.confirming:
+            if self.channel.transaction is None and is_queue_full(error):
+                return  # dropped, as in RabbitMQ; the queue counts it
             cause = self.channel.broker.names.text(error.message)
             prefix = "a message was refused" if self.channel.transaction is None else "partial tx completion"
             raise AmqpError(Code.PRECONDITION_FAILED, f"{prefix}: {cause}")
         self._confirm(1, False)
 
-    async def _retry(self, scope: trio.CancelScope) -> None:
-        """Retry the oldest message until it has an outcome, then resend those behind it."""
+    def _on_wait(self, error: PlaitError, copy: Promise[Any]) -> None:
+        """Stop reading if the node holds too many messages for a queue, or else tell the client why it waits."""
         session = self.channel.session
-        with scope:
-            try:
-                while self._pending and (error := _error_to_retry(self._pending[0])):
-                    oldest = self._pending[0]
-                    if isinstance(error, Overloaded | StorageFull):
-                        session.block(self, _blocked_reason(error))
-                    delay_s = min(max(error.retry_after_s, RETRY_MIN_S), RETRY_MAX_S)
-                    await session.env.clock.sleep_until(session.env.clock.monotonic_ns() + round(delay_s * 1e9))
-                    oldest.promise = oldest.store()
-                    await all_done([oldest.promise]).wait()
-                with session.env.turn:
-                    self._retrying = None
-                    for pending in self._pending:
-                        if pending.promise is None or _error_to_retry(pending):
-                            pending.promise = pending.store()
-                    session.unblock(self)
-                    self._report()
-            except Exception as failure:  # a bug must close only this connection
-                self.channel.fail(failure, methods.BasicPublish)
-        if scope.cancel_called:
-            session.unblock(self)
-
-
-def _should_retry(error: Exception | None) -> bool:
-    """A full queue refuses by its policy, and a message that some queues have stored would be duplicated."""
-    if error is None or not isinstance(error, PlaitError) or not error.retriable:
-        return False
-    return error.details.get("reason") != "backlog" and not error.details.get("copies")
-
-
-def _error_to_retry(pending: _Pending) -> PlaitError | None:
-    error = pending.promise.error if pending.promise is not None else None
-    return error if isinstance(error, PlaitError) and _should_retry(error) else None
+        if error.details.get("reason") == "producer_queue":
+            session.hold(HELD_BYTES_MAX + 1)
+            copy.then(lambda _: session.unhold(HELD_BYTES_MAX + 1))
+        elif isinstance(error, Overloaded | StorageFull):
+            session.block(copy, _blocked_reason(error))
 
 
 def _blocked_reason(error: PlaitError) -> str:

@@ -11,6 +11,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
+from node.broker import FlowControl
 from replication.runtime.actor import Promise
 
 
@@ -35,12 +36,18 @@ def _publish(channel: Channel, publish: Publish) -> None:
         channel.transaction.add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
 
 
-def _store(channel: Channel, publish: Publish, message: Incoming) -> Promise[int]:
+def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowControl) -> Promise[int]:
     method, client = publish.method, channel.session.client
     if not method.exchange and method.routing_key.startswith(ADDRESS_PREFIX):
         return send_reply(channel, method.routing_key, message.properties, publish.body)
     return channel.broker.exchanges.publish(
-        method.exchange, method.routing_key, publish.body, message.headers, client, more_keys=message.more_keys
+        method.exchange,
+        method.routing_key,
+        publish.body,
+        message.headers,
+        client,
+        more_keys=message.more_keys,
+        flow=flow,
     )
 
 

@@ -228,17 +228,18 @@ class Session:
         if self.reading_paused and self._held_bytes <= HELD_BYTES_MAX // 2:
             self._adjust()
 
-    def block(self, publisher: object, reason: str) -> None:
-        """Tell the client that its publishes are waiting, until every blocked `publisher` calls `unblock`."""
+    def block(self, message: Promise[Any], reason: str) -> None:
+        """Tell the client that its publishes are waiting, until each such `message` is done."""
         if not self._blocked and "connection.blocked" in self.capabilities:
             self.send(methods.ConnectionBlocked(reason))
-        self._blocked[publisher] = None
+        if message not in self._blocked:
+            self._blocked[message] = None
+            message.then(self._unblock)
 
-    def unblock(self, publisher: object) -> None:
-        if publisher in self._blocked:
-            del self._blocked[publisher]
-            if not self._blocked and "connection.blocked" in self.capabilities:
-                self.send(methods.ConnectionUnblocked())
+    def _unblock(self, message: Promise[Any]) -> None:
+        del self._blocked[message]
+        if not self._blocked and "connection.blocked" in self.capabilities:
+            self.send(methods.ConnectionUnblocked())
 
     def run_exclusively(self, handler: Callable[[Session, M], Awaitable[None]], method: M) -> None:
         """Run an async handler of a connection method. No input is processed meanwhile."""

@@ -15,6 +15,7 @@ from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
 from node.broker.auth import Login
 from plait.wire.errors import PlaitError, Unavailable
+from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
 
 
@@ -59,6 +60,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         """The size of the waiting and the running requests."""
         self._states: dict[object, Any] = {}
         self._dispatching = self._finishing = False
+        self._pauses = 0
 
     # called by the driver
 
@@ -120,6 +122,17 @@ class PipelinedSession(ABC, Generic[W, R]):
         """Stop reading for a while."""
         self.throttle_ms = max(self.throttle_ms, throttle_ms)
 
+    def pause_until(self, promise: Promise[Any]) -> None:
+        """Stop reading until a write that the broker holds back is done."""
+
+        def resume(_: Promise[Any]) -> None:
+            self._pauses -= 1
+            self._adjust()
+
+        self._pauses += 1
+        self._adjust()
+        promise.then(resume)
+
     def close_after_responses(self) -> None:
         """Start no more requests, and disconnect when the running ones have responses."""
         self._finishing = True
@@ -137,6 +150,10 @@ class PipelinedSession(ABC, Generic[W, R]):
     def _release(self) -> None:
         """Drop the buffered input and the features' state."""
 
+    def _holds_write(self) -> bool:
+        """Return whether a waiting request must run even if the client has closed the connection meanwhile."""
+        return False
+
     def _adjust(self) -> None:
         """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
         if self.closing:
@@ -145,6 +162,8 @@ class PipelinedSession(ABC, Generic[W, R]):
         self.reading_paused = (
             self.write_buffer.full
             or self._finishing
+            or self._pauses > 0
+            or (bool(self._waiting) and self._holds_write())
             or self._held_bytes > self.HELD_BYTES_MAX
             or len(self._waiting) + len(self._running) > (self.REQUESTS_MAX if self.established else 0)
         )

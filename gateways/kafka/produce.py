@@ -5,16 +5,20 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+import structlog
+
 from cluster.model.topic_settings import stamps_append_time
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schemas.produce import PRODUCE
 from gateways.kafka.sequences import SequenceRuns
 from gateways.kafka.session import Handlers, Request, Response, Session
 from gateways.kafka.topics import Topics
-from node.broker import Published
+from node.broker import FlowControl, Published
 from plait.wire.batch import BatchHeader, checksum, read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
 from replication.runtime.actor import Promise, rejected
+
+_logger = structlog.get_logger("plait.gateways.kafka")
 
 BATCHES_MAX = 10_000
 """Maximum batches in one request, which bounds the time that it blocks the event loop."""
@@ -28,6 +32,9 @@ class _Producer:
         self.runs = SequenceRuns()
         self._session = session
         self._gone = False
+
+    def on_wait(self, _: PlaitError, stored: Promise[Any]) -> None:
+        self._session.pause_until(stored)
 
     def on_disconnect(self) -> None:
         """Drop the batches that wait under backpressure, since the client will send them again."""
@@ -74,8 +81,7 @@ class _Produce:
             promise = self._producer.runs.submit(
                 (key, partition), header, partial(self._publish, key, partition, batch, result)
             )
-        if self._request.body.acks:
-            self.response.when_abandoned(promise.abandon)
+        self.response.when_abandoned(promise.abandon)
         promise.then(partial(self._on_result, batch, result))
 
     def _check(self, batch: memoryview | bytes) -> BatchHeader:
@@ -96,9 +102,10 @@ class _Produce:
             # Without acks the client cannot retry, so the broker forwards its batch to the leader.
             if request.body.acks or partition < 0:
                 self._topics.check_leader(topic, partition)
-            wait_ms = max(request.body.timeout_ms, 0)
+            wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1
+            flow = FlowControl(self._producer.on_wait, unacknowledged=not request.body.acks)
             promise = request.broker.publisher.publish(
-                topic.name, partition, batch, request.session.client, wait_ms
+                topic.name, partition, batch, request.session.client, wait_ms, flow
             )
         except (KafkaError, PlaitError) as error:
             return rejected(error)
@@ -115,6 +122,9 @@ class _Produce:
         else:
             result["error_code"] = self._code(promise.error, batch)
             result["error_message"] = self._failure = self._request.message(promise.error)
+            if isinstance(promise.error, Overloaded) and read_header(batch).producer_id < 0:
+                # Requests that are still unread would overtake the retry. The client resends them all in order.
+                self._request.session.close_after_responses()
         self._count_down()
 
     def _code(self, error: Exception, batch: memoryview | bytes) -> Code:
@@ -133,7 +143,9 @@ class _Produce:
         if self._request.body.acks:
             self.response.resolve({"responses": self._responses, "throttle_time_ms": self._throttle_ms})
             return
-        if self._failure:  # the only way to tell the client, which then refreshes its metadata
+        if self._failure and session.closing:
+            _logger.warning("records with acks=0 were dropped", client=session.client, error=self._failure)
+        elif self._failure:  # the only way to tell the client, which then refreshes its metadata
             session.disconnect(f"a Produce request with acks=0 failed: {self._failure}")
         self.response.resolve(None)
 

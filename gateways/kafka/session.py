@@ -40,6 +40,8 @@ Routes = Mapping[int, tuple[Api, Handler]]
 
 LOGIN_KEYS = (SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key, API_VERSIONS_KEY)
 """The requests that a client may send before it has logged in."""
+PRODUCE_KEY = bytes(2)
+"""The first bytes of a Produce request."""
 BARE_TOKEN = -1
 """The version of a SaslAuthenticate request that came without a header."""
 
@@ -195,6 +197,9 @@ class Session(PipelinedSession[memoryview, Request]):
     def _release(self) -> None:
         self._splitter = FrameSplitter(0)
         self._states.clear()
+
+    def _holds_write(self) -> bool:
+        return any(frame[:2] == PRODUCE_KEY for frame in self._waiting)
 
     def _refuse(self, error: Malformed) -> None:
         self._counters.invalid_requests += 1

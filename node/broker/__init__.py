@@ -13,6 +13,7 @@ from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
 from node.broker.declared_queues import QueueStatus
+from node.broker.exchange_publisher import is_queue_full
 from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.facade import Broker
 from node.broker.glob import compile_glob
@@ -53,6 +54,7 @@ from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
 from node.partition.redrive_mover import NO_QUEUE
+from node.routing.publish_forwarder import FlowControl
 from node.state.redrive import NO_LIMIT, TARGET_DELETED, RedriveSpec, TaskRecord
 
 __all__ = [
@@ -76,6 +78,7 @@ __all__ = [
     "ExchangeInfo",
     "FetchOptions",
     "Fetched",
+    "FlowControl",
     "Grant",
     "GroupAssignment",
     "GroupInfo",
@@ -121,4 +124,5 @@ __all__ = [
     "TransactionKey",
     "check_topic_name",
     "compile_glob",
+    "is_queue_full",
 ]

@@ -9,13 +9,20 @@ from zlib import crc32
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import record_limit_bytes
 from node.metadata.service import Metadata
-from node.routing.accumulator import WAITING_BYTES_MAX, WAITING_MESSAGE_BYTES, Accumulator, Accumulators
-from node.routing.publish_forwarder import QUEUE_RETRY_MS, PublishForwarder
+from node.routing.accumulator import (
+    WAITING_BYTES_MAX,
+    WAITING_MESSAGE_BYTES,
+    Accumulator,
+    Accumulators,
+    too_many_waiting_error,
+)
+from node.routing.publish_forwarder import FlowControl, PublishForwarder, retry_delay_ns
+from node.routing.rpc_client import RpcClient
 from plait.wire.batch import BatchLimits, packed_headers, read_headers
 from plait.wire.builder import Headers
 from plait.wire.checks import NO_KEY, check_header_count, too_large
 from plait.wire.delivery import DELAY, TIME_MS_MAX, read_delivery
-from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, Overloaded, PlaitError
+from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, PlaitError
 from plait.wire.partitioning import partition_for_key
 from plait.wire.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
 from plait.wire.varint import read_varint, varint
@@ -58,17 +65,27 @@ class Plan(NamedTuple):
 Deferred = Callable[[], Promise[int]]
 
 
+class _Held(NamedTuple):
+    publish: Deferred
+    size_bytes: int
+    flow: FlowControl | None
+    promise: Promise[int]
+
+
 class ExchangePublisher:
     """Publishes single messages (`Broker.exchange_publisher`). A session's `exchanges.publish` routes them."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, forwarder: PublishForwarder, limits: BatchLimits) -> None:
+    def __init__(
+        self, metadata: Metadata, tasks: Tasks, forwarder: PublishForwarder, rpc: RpcClient, limits: BatchLimits
+    ) -> None:
         self._metadata = metadata
         self._tasks = tasks
+        self._clock = forwarder.host.clock
         self._limits = limits
-        self._accumulators = Accumulators(forwarder, metadata.catalogue, limits.max_batch_bytes)
+        self._accumulators = Accumulators(forwarder, rpc, metadata.catalogue, limits.max_batch_bytes)
         self._valid_headers: dict[bytes, bytes] = {}
-        self.held: dict[str, list[tuple[Deferred, int, Promise[int]]]] = {}
-        """By client, the messages that wait for the catalogue to catch up, with their sizes."""
+        self.held: dict[str, list[_Held]] = {}
+        """By client, the messages that wait for the catalogue to catch up."""
         self._held_bytes = 0
 
     def plan(self, destinations: Destinations, exchange: str, routing_key: str | None) -> Plan:
@@ -91,7 +108,13 @@ class ExchangePublisher:
         return Plan(targets, tuple(headers), packed_headers(headers)[1:], only)
 
     def publish(
-        self, plan: Plan, value: bytes | None, key: bytes | None, headers: Headers | bytes, client: str
+        self,
+        plan: Plan,
+        value: bytes | None,
+        key: bytes | None,
+        headers: Headers | bytes,
+        client: str,
+        flow: FlowControl | None = None,
     ) -> Promise[int]:
         """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
         targets, route_headers, packed_route_headers, only = plan
@@ -106,7 +129,7 @@ class ExchangePublisher:
             packed = varint(count + len(route_headers)) + packed[start:] + packed_route_headers
         size_bytes = content_bytes + len(packed)
         if only is not None and size_bytes <= targets[0].record_limit_bytes:
-            return only.add(client, value, key, packed, size_bytes)
+            return only.add(client, value, key, packed, size_bytes, flow)
         delayed = packed
         for partitions, limit_bytes, needs_key, is_delayed in targets:
             if size_bytes > limit_bytes:
@@ -123,12 +146,12 @@ class ExchangePublisher:
         copies: list[Promise[int]] = []
         for partitions, _, _, is_delayed in targets:
             accumulator = partitions[0 if len(partitions) == 1 else _partition(key, client, len(partitions))]
-            copies.append(accumulator.add(client, value, key, delayed if is_delayed else packed, size_bytes))
+            copies.append(accumulator.add(client, value, key, delayed if is_delayed else packed, size_bytes, flow))
         return copies[0] if len(copies) == 1 else _total(copies)
 
     def publish_each(
         self, exchange: str, copies: Sequence[tuple[Topic, bytes, Headers]], client: str
-    ) -> Promise[int]:
+    ) -> list[Promise[int]]:
         """Store a different message in each destination. Raises RecordTooLarge before storing any."""
         plans = [self.plan(Destinations([topic]), exchange, "") for topic, _, _ in copies]
         packed = [self._checked(headers) for _, _, headers in copies]
@@ -142,7 +165,7 @@ class ExchangePublisher:
                 sent.append(self.publish(plan, value, None, pairs, client))
             except PlaitError as error:
                 sent.append(rejected(error))
-        return _total(sent) if sent else resolved(0)
+        return sent
 
     def _checked(self, headers: Headers | bytes) -> bytes:
         """Validate and encode headers. Those that record an earlier route are dropped."""
@@ -159,19 +182,22 @@ class ExchangePublisher:
             self._valid_headers[headers] = packed
         return packed
 
-    def when_current(self, client: str, size_bytes: int, publish: Deferred) -> Promise[int]:
+    def when_current(
+        self, client: str, size_bytes: int, publish: Deferred, flow: FlowControl | None
+    ) -> Promise[int]:
         """Call `publish` after the local catalogue has caught up, and after the client's earlier held messages."""
-        size_bytes += WAITING_MESSAGE_BYTES
+        held = _Held(publish, size_bytes + WAITING_MESSAGE_BYTES, flow, Promise())
+        if self._held_bytes > WAITING_BYTES_MAX:
+            if flow is not None:
+                flow.on_wait(too_many_waiting_error("routing"), held.promise)
+            elif client in self.held:
+                return rejected(too_many_waiting_error("routing"))
         if client not in self.held:
             self.held[client] = []
             self._tasks.spawn("broker/route", self._release, client)
-        elif self._held_bytes > WAITING_BYTES_MAX:
-            message = "too many messages are waiting to be routed; the message was not stored; try again"
-            return rejected(Overloaded(message, reason="producer_queue", retry_after_ms=QUEUE_RETRY_MS))
-        promise: Promise[int] = Promise()
-        self.held[client].append((publish, size_bytes, promise))
-        self._held_bytes += size_bytes
-        return promise
+        self.held[client].append(held)
+        self._held_bytes += held.size_bytes
+        return held.promise
 
     async def _release(self, client: str) -> None:
         while held := self.held[client]:
@@ -181,13 +207,17 @@ class ExchangePublisher:
                 await self._metadata.read_barrier()
             except PlaitError as error:
                 failure = error
-            for publish, size_bytes, promise in held:
-                self._held_bytes -= size_bytes
+            for index, (publish, size_bytes, flow, promise) in enumerate(held):
                 published = publish()
-                if failure is not None and published.done and not published.value:
+                if failure is None or not published.done or published.value:
+                    published.then(promise.complete_from)
+                elif flow is None or not failure.retriable:
                     promise.reject(failure)  # the destination may exist after all
                 else:
-                    published.then(promise.complete_from)
+                    self.held[client][:0] = held[index:]
+                    await self._clock.sleep_until(self._clock.monotonic_ns() + retry_delay_ns(failure))
+                    break
+                self._held_bytes -= size_bytes
         del self.held[client]
 
 
@@ -205,6 +235,11 @@ def _with_delay(packed: bytes) -> bytes:
     return packed_headers([(DELAY, delay), *headers])
 
 
+def is_queue_full(error: Exception) -> bool:
+    """Return whether every destination that did not store a message refused it by its overflow policy."""
+    return isinstance(error, PlaitError) and error.details.get("reason") == "backlog"
+
+
 def _total(copies: list[Promise[int]]) -> Promise[int]:
     """Resolve to the number of stored copies, or reject. A retry after a partial failure is unsafe."""
     promise: Promise[int] = Promise()
@@ -215,14 +250,16 @@ def _total(copies: list[Promise[int]]) -> Promise[int]:
         left -= 1
         if not left:
             stored = sum(copy.value or 0 for copy in copies)
-            error = next((copy.error for copy in copies if copy.error is not None), None)
+            errors = [copy.error for copy in copies if copy.error is not None]
+            error = next((each for each in errors if not is_queue_full(each)), errors[0] if errors else None)
             if error is None:
                 promise.resolve(stored)
-            elif stored or any(isinstance(copy.error, OutcomeUnknown) for copy in copies):
+            elif stored or any(isinstance(each, OutcomeUnknown) for each in errors):
                 message = (
                     f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
                 )
-                promise.reject(OutcomeUnknown(message, stored=stored))
+                reason = {"reason": "backlog"} if is_queue_full(error) else {}
+                promise.reject(OutcomeUnknown(message, stored=stored, **reason))
             else:
                 promise.reject(error)
 

@@ -117,7 +117,7 @@ class Broker:
         self.queues = QueueAdmin(metadata, resolver, rpc, tasks)
         self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)
         self.exchanges = ExchangeAdmin(metadata, tasks, visibility, exclusives)
-        self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, limits)
+        self.exchange_publisher = ExchangePublisher(metadata, tasks, forwarder, rpc, limits)
         self.pubsub = PubSub(metadata, tasks, forwarder.peers)
         self.reader = Reader(metadata, resolver, rpc)
         self.logs = TopicLogs(metadata, resolver, rpc, tasks, replicas)

@@ -14,13 +14,14 @@ from node.partition.dead_letter_mover import TargetPartition
 from node.partition.publish import PUBLISH_WAIT_MS, Published
 from node.records.validation import BatchValidator, batch_limits, check_batch, valid_timestamps
 from node.replicas import Replicas
+from node.routing.ordered_lanes import OrderedLanes
 from node.routing.partitioner import Partitioner
-from node.routing.publish_forwarder import PublishForwarder
+from node.routing.publish_forwarder import FlowControl, PublishForwarder
 from node.routing.rpc_client import RpcClient
 from node.rpc.dedup import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
-from plait.wire.errors import BatchInvalid, NotFound, PlaitError
+from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
 
@@ -48,6 +49,7 @@ class Publisher:
         self._tasks = tasks
         self._replicas = replicas
         self._forwarder = forwarder
+        self._lanes = OrderedLanes(forwarder)
         self._partitioner = partitioner
         self._limits = limits
         self._validator = BatchValidator(tasks)
@@ -57,15 +59,22 @@ class Publisher:
         return spawn_request(self._tasks, "producer", self._metadata.new_producer())
 
     def publish(
-        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int = -1
+        self,
+        name: str,
+        partition: int,
+        batch: Buffer,
+        client: str,
+        wait_ms: int = -1,
+        flow: FlowControl | None = None,
     ) -> Promise[Published]:
         """Store a record batch, and resolve once a majority has synced it.
 
         With partition -1 the broker chooses. Under backpressure, capacity is shared fairly by `client`, and the
-        batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap.
+        batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap. With `flow`, this node
+        resends a refused batch, and the client's later batches wait for it.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
-        return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms))
+        return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms, flow))
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
         """Find the first messages that were published with deduplication ids, within the queue's window."""
@@ -92,7 +101,9 @@ class Publisher:
         """Drop the waiting publishes of a closed connection."""
         self._forwarder.client_gone(client)
 
-    def _publish(self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int) -> Promise[Published]:
+    def _publish(
+        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int, flow: FlowControl | None
+    ) -> Promise[Published]:
         try:
             topic = self._resolver.find(name)
             limits = batch_limits(topic.settings, self._limits, len(batch))
@@ -109,15 +120,19 @@ class Publisher:
         features = self._metadata.catalogue.features
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
+        if flow is not None and isinstance(full := checked.error, Overloaded):
+            checked = self._validator.validate(client, 0, header.count, check)  # its connection pauses instead
+            flow.on_wait(full, checked)
         if checked.error is not None:
             return rejected(checked.error)
         if checked.done:
-            return self._offer(topic, partition, header, client, wait_ms, checked.result())
-        return self._offer_later(checked, partial(self._offer, topic, partition, header, client, wait_ms))
+            return self._offer(topic, partition, header, client, wait_ms, flow, checked.result())
+        offer = partial(self._offer, topic, partition, header, client, wait_ms, flow)
+        return self._offer_later(checked, offer, outlives_client=flow is not None and flow.unacknowledged)
 
     @staticmethod
     def _offer_later(
-        checked: Promise[Buffer], offer: Callable[[Buffer], Promise[Published]]
+        checked: Promise[Buffer], offer: Callable[[Buffer], Promise[Published]], *, outlives_client: bool
     ) -> Promise[Published]:
         promise: Promise[Published] = Promise()
 
@@ -125,26 +140,35 @@ class Publisher:
             if checked.error is not None:
                 promise.reject(checked.error)
                 return
-            if promise.abandoned:  # the client may have retried through another node and sent later batches
+            if checked.abandoned:  # the client may have retried through another node and sent later batches
                 return
             published = offer(checked.result())
             published.then(promise.complete_from)
             promise.when_abandoned(published.abandon)
 
         checked.then(on_validated)
-        promise.when_abandoned(checked.abandon)
+        if not outlives_client:
+            promise.when_abandoned(checked.abandon)
         return promise
 
     def _offer(
-        self, topic: Topic, partition: int, header: BatchHeader, client: str, wait_ms: int, batch: Buffer
+        self,
+        topic: Topic,
+        partition: int,
+        header: BatchHeader,
+        client: str,
+        wait_ms: int,
+        flow: FlowControl | None,
+        batch: Buffer,
     ) -> Promise[Published]:
         try:
             number = self._partitioner.partition_of(topic, partition, header)
         except PlaitError as error:
             return rejected(error)
-        return self._forwarder.publish(
-            topic.groups[number], f"{topic.name}/{number}", batch, header, client, wait_ms
-        )
+        group, name = topic.groups[number], f"{topic.name}/{number}"
+        if flow is None:
+            return self._forwarder.publish(group, name, batch, header, client, wait_ms)
+        return self._lanes.publish(flow, group, name, batch, header, client, wait_ms)
 
 
 def publish_dead_letters(

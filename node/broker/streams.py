@@ -54,7 +54,9 @@ class Streams:
         self._rpc = rpc
         self._tasks = tasks
         self._limits = limits
-        self._appenders = StreamAppenders(forwarder.host, rpc, forwarder.incarnation, limits.max_batch_bytes)
+        self._appenders = StreamAppenders(
+            forwarder.host, tasks, rpc, forwarder.incarnation, limits.max_batch_bytes
+        )
 
     def call(self, name: str, request: Rpc[T]) -> Promise[T]:
         def send() -> Promise[T]:

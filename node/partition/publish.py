@@ -98,6 +98,8 @@ class Publish:
     """The id of the forwarding node, or 0 for a local client."""
     wait_ms: int = PUBLISH_WAIT_MS
     """How long the publish may wait under backpressure before it is rejected."""
+    after: int = 0
+    """The request number of the sender's publish that must be accepted before this one, or 0 for none."""
     permit: Permit | None = None
     throttle_ms: int = 0
     retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)
@@ -170,6 +172,9 @@ class PublishHandler:
     def offer(self, publish: Publish, now_ns: int) -> None:
         """Accept a publish for replication, hold it under backpressure, reject it, or answer it as a duplicate."""
         if self._handle_forwarded_retry(publish) or self._handle_duplicate(publish):
+            return
+        if publish.after and not self._follows_accepted(publish):
+            publish.promise.reject(behind_refused_error())
             return
         if publish.validation_error is not None:
             publish.promise.reject(publish.validation_error)
@@ -313,6 +318,11 @@ class PublishHandler:
             )
         return True
 
+    def _follows_accepted(self, publish: Publish) -> bool:
+        """Return whether the publish named by `after` is stored, proposed, or waits ahead of this one."""
+        previous = publish.origin[0], publish.after
+        return previous in self._by_forward_id or isinstance(self._state.forward_dedup.find(previous), Stored)
+
     def _handle_duplicate(self, publish: Publish) -> bool:
         header = publish.header
         if header.producer_id < 0:
@@ -347,6 +357,9 @@ class PublishHandler:
         if publish.promise.abandoned and not publish.retries:
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
+            return
+        if waited and publish.after and not self._follows_accepted(publish):
+            self.on_failed(publish, behind_refused_error(), now_ns)
             return
         if self.is_importing or self._awaits_import():
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
@@ -511,6 +524,10 @@ class PublishHandler:
             del self._in_flight[key]
         if self._by_forward_id.get(publish.origin) is publish:
             del self._by_forward_id[publish.origin]
+
+
+def behind_refused_error() -> Overloaded:
+    return Overloaded("an earlier batch was refused, so this one was not stored; resend both", reason="order")
 
 
 def _key(header: BatchHeader) -> tuple[int, int, int]:

@@ -25,6 +25,7 @@ from cluster.model.features import (
     EXTENDED_OPERATIONS_FEATURE,
     FEATURES,
     FIRST_FEATURE,
+    PARITY_FEATURE,
 )
 from node.delivery.attributes import RecordAttributes
 from replication.machine.interface import NewerVersion
@@ -91,6 +92,8 @@ class Command(IntEnum):
     """Like DROP, but put the records into the dead-letter outbox."""
     DEAD_LETTERED = 12
     """(subscription, first, last): confirm that the head of the outbox reached the dead-letter queue."""
+    COUNT_DISCARDS = 270
+    """(subscription, reason, records): count messages that were dropped before they were stored."""
     CONFIGURE = 13
     """(subscription, [max_deliveries, dead_letters, expired_dead_letters]): set the dead-letter rules."""
     REJECT = 14
@@ -270,6 +273,7 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.DEAD_LETTERS_ROUTED: ACCOUNTING_FEATURE,
     Command.TRIM_DEAD_LETTERS: EXTENDED_OPERATIONS_FEATURE,
     Command.REDRIVE_PASSED: EXTENDED_OPERATIONS_FEATURE,
+    Command.COUNT_DISCARDS: PARITY_FEATURE,
     Command.SETTINGS_BARRIER: EXTENDED_OPERATIONS_FEATURE,
     **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), EXTENDED_OPERATIONS_FEATURE),
 }

@@ -2,21 +2,39 @@
 
 An accumulator sends one batch at the end of the turn and collects the next while that one commits. With one batch
 in flight, a refused batch can be split and resent without reordering. The forwarder handles leader changes.
+
+A message with flow control waits through any overload or outage. Others fail after PUBLISH_WAIT_MS, or at once if
+the cause will last, so that their clients get a response.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
+from cluster.model.features import PARITY_FEATURE
+from node.delivery.discard_counts import OVERFLOW
 from node.partition.publish import PUBLISH_WAIT_MS, Published
-from node.routing.publish_forwarder import NS_PER_MS, PublishForwarder
+from node.records.entries import Command
+from node.routing.publish_forwarder import (
+    NS_PER_MS,
+    FlowControl,
+    PendingPublish,
+    PublishForwarder,
+    can_resend,
+    retry_delay_ns,
+    unknown_outcome_error,
+)
+from node.routing.rpc_client import RpcClient
+from node.rpc.partition import CommandRpc
+from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.batch import BatchBuilder, read_header
-from plait.wire.errors import BadRequest, BatchInvalid, NotFound, Overloaded
+from plait.wire.errors import BadRequest, BatchInvalid, NotFound, Overloaded, PlaitError
 from replication.runtime.actor import Actor, Promise
 
 BATCH_RECORDS = 1_000
@@ -25,20 +43,24 @@ BATCH_BYTES = 2 << 20
 RECORD_OVERHEAD_BYTES = 16
 """An estimate of what a record adds to its key, value and headers."""
 WAITING_BYTES_MAX = 64 << 20
-"""Waiting bytes per partition above which a client that already has a waiting message is refused."""
+"""Waiting bytes per partition above which a client that already has a waiting message is refused or paused."""
 WAITING_MESSAGE_BYTES = 256
 """The memory that a waiting message takes in addition to its content."""
 RATE_BATCHES_PER_S = 10
 """Batches into which a second's publish rate limit is divided, so that clients take turns."""
 RETRY_MS = 100
+LASTING_REASONS = ("backlog", "specials", "dead-letters", "restore")
+"""Refusals that do not end by themselves."""
 
 
 class Copy(Promise[int]):
     """A message for one partition. Resolves to 1 once it is committed, or to 0 if the partition was deleted."""
 
-    __slots__ = ("arrived_ns", "body", "headers", "key", "size_bytes")
+    __slots__ = ("arrived_ns", "body", "client", "flow", "headers", "key", "size_bytes")
     arrived_ns: int
     body: bytes | None
+    client: str
+    flow: FlowControl | None
     key: bytes | None
     headers: bytes
     size_bytes: int
@@ -61,27 +83,32 @@ class Accumulator(Actor):
         self._busy = False
         self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
 
-    def add(self, client: str, value: bytes | None, key: bytes | None, headers: bytes, size_bytes: int) -> Copy:
+    def add(
+        self,
+        client: str,
+        value: bytes | None,
+        key: bytes | None,
+        headers: bytes,
+        size_bytes: int,
+        flow: FlowControl | None,
+    ) -> Copy:
         """Queue a valid record. `size_bytes` is the size of its key, value and encoded headers."""
         copy = Copy()
         copy.body, copy.key, copy.headers, copy.size_bytes = value, key, headers, size_bytes
+        copy.client, copy.flow = client, flow
         if not self._busy:
             self._busy, self._sent_ns = True, self.host.clock.monotonic_ns()
             self.post(None, always=True)
         copy.arrived_ns = self._sent_ns
         waiting = self._waiting.get(client)
+        if self._waiting_bytes + self._waiting_count * WAITING_MESSAGE_BYTES > WAITING_BYTES_MAX:
+            if flow is not None:
+                flow.on_wait(too_many_waiting_error(self._partition_name), copy)
+            elif waiting is not None:
+                copy.reject(too_many_waiting_error(self._partition_name))
+                return copy
         if waiting is None:
             waiting = self._waiting[client] = deque()
-        elif self._waiting_bytes + self._waiting_count * WAITING_MESSAGE_BYTES > WAITING_BYTES_MAX:
-            copy.reject(
-                Overloaded(
-                    f"too many messages are waiting for {self._partition_name}; the message was not stored: "
-                    "wait for confirms before publishing more",
-                    reason="producer_queue",
-                    retry_after_ms=RETRY_MS,
-                )
-            )
-            return copy
         waiting.append(copy)
         self._waiting_count += 1
         self._waiting_bytes += size_bytes
@@ -101,9 +128,11 @@ class Accumulator(Actor):
         # A batch must not wait for room in a blocking queue that has room for a part of it.
         probes = len(copies) > 1 and self._blocks
         client, wait_ms = f"accumulator/{self._group}", 0 if probes else PUBLISH_WAIT_MS
-        forwarder = self._owner.forwarder
-        sent = forwarder.publish(self._group, self._partition_name, batch, read_header(batch), client, wait_ms)
-        sent.then(partial(self._on_result, copies, probes))
+        pending = PendingPublish(batch, len(batch), read_header(batch), client, self._sent_ns, wait_ms)
+        if any(copy.flow for copy in copies):
+            pending.on_stall = partial(self._on_stall, copies)
+        self._owner.forwarder.send(self._group, self._partition_name, pending)
+        pending.promise.then(partial(self._on_result, copies, probes))
 
     def _update_limits(self) -> None:
         """Keep batches within the partition's limits, since admission would let a larger batch overshoot them."""
@@ -143,36 +172,98 @@ class Accumulator(Actor):
         return copy
 
     def _on_result(self, copies: list[Copy], probed: bool, sent: Promise[Published]) -> None:
-        error = sent.error
+        error, delay_ns = sent.error, 0
         if error is None:
             for copy in copies:
                 copy.resolve(1)
         elif isinstance(error, NotFound):
             for copy in copies:
                 copy.resolve(0)
-        elif len(copies) > 1 and _part_may_fit(error, probed):
+        else:
+            delay_ns = self._on_refused([copy for copy in copies if not copy.done], probed, error)
+        if not (self._parts or self._waiting):
+            self._busy = False
+        elif delay_ns:
+            self.host.alarm(self.host.clock.monotonic_ns() + delay_ns, self, None)
+        else:
+            self.post(None, always=True)
+
+    def _on_refused(self, copies: list[Copy], probed: bool, error: Exception) -> int:
+        """Split, requeue or reject the messages of a failed batch. Return the delay before the next batch."""
+        if len(copies) > 1 and _part_may_fit(error, probed):
             half = len(copies) // 2
             self._parts += (copies[half:], copies[:half])
-        else:
-            for copy in copies + self._take_doomed(copies[0], error):
-                copy.reject(error)
-        if self._parts or self._waiting:
-            self.post(None, always=True)
-        else:
-            self._busy = False
+            return 0
+        if not isinstance(error, PlaitError) or not can_resend(error):
+            _reject(copies, error)
+            return 0
+        reason = error.details.get("reason")
+        if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
+            refused = copies + self._take_parts(lambda copy: copy.size_bytes >= copies[0].size_bytes)
+            self._count_dropped(sum(copy.flow is not None and copy.flow.unacknowledged for copy in refused))
+            _reject(refused, error)
+            return 0
+        held, failed = copies + self._take_parts(lambda _: True), []
+        if reason in LASTING_REASONS or not isinstance(error, Overloaded):
+            failed, held = [copy for copy in held if copy.flow is None], [copy for copy in held if copy.flow]
+        self._requeue(held)
+        if (queue := self._waiting.pop(copies[0].client, None)) is not None:  # serve the other clients first
+            self._waiting[copies[0].client] = queue
+        _reject(failed + self._take_impatient(PUBLISH_WAIT_MS), error)
+        self._report_wait(error)
+        return 0 if copies[0].done else retry_delay_ns(error)
 
-    def _take_doomed(self, failed: Copy, error: Exception) -> list[Copy]:
-        """Remove the unsent messages that share a refusal: they fit no better, or have waited long enough."""
-        if isinstance(error, BadRequest | BatchInvalid):
-            return []
-        doomed = [copy for part in self._parts for copy in part if copy.size_bytes >= failed.size_bytes]
-        parts = ([copy for copy in part if copy.size_bytes < failed.size_bytes] for part in self._parts)
+    def _on_stall(self, copies: list[Copy], error: PlaitError) -> None:
+        """Respond to the clients without flow control, while a batch that may be stored waits for a leader."""
+        unsent = self._take_parts(lambda copy: copy.flow is None) + self._take_impatient(0)
+        _reject([copy for copy in copies if copy.flow is None], unknown_outcome_error(self._partition_name))
+        _reject(unsent, error)
+
+    def _take_parts(self, is_taken: Callable[[Copy], bool]) -> list[Copy]:
+        """Remove messages from the unsent parts of a refused batch, and return them in order."""
+        taken = [copy for part in reversed(self._parts) for copy in part if is_taken(copy)]
+        parts = ([copy for copy in part if not is_taken(copy)] for part in self._parts)
         self._parts = [part for part in parts if part]
-        expired_ns = self.host.clock.monotonic_ns() - PUBLISH_WAIT_MS * NS_PER_MS
-        for client in list(self._waiting):
-            while client in self._waiting and self._waiting[client][0].arrived_ns <= expired_ns:
-                doomed.append(self._pop(client))
-        return doomed
+        return taken
+
+    def _take_impatient(self, waited_ms: int) -> list[Copy]:
+        """Remove the messages without flow control that have waited this long."""
+        taken, before_ns = [], self.host.clock.monotonic_ns() - waited_ms * NS_PER_MS
+        for client, queue in list(self._waiting.items()):
+            while queue and queue[0].flow is None and queue[0].arrived_ns <= before_ns:
+                taken.append(self._pop(client))
+        return taken
+
+    def _requeue(self, copies: list[Copy]) -> None:
+        for copy in reversed(copies):
+            self._waiting.setdefault(copy.client, deque()).appendleft(copy)
+            self._waiting_count += 1
+            self._waiting_bytes += copy.size_bytes
+
+    def _report_wait(self, error: PlaitError) -> None:
+        for oldest in [queue[0] for queue in self._waiting.values()]:
+            if oldest.flow is not None:
+                oldest.flow.on_wait(error, oldest)
+
+    def _count_dropped(self, count: int) -> None:
+        """Add refused messages, whose publishers will not learn of it, to the queue's discards."""
+        if count and self._owner.catalogue.features >= PARITY_FEATURE:
+            command = [Command.COUNT_DISCARDS, QUEUE_SUBSCRIPTION, OVERFLOW, count]
+            self._owner.rpc.call(self._group, CommandRpc(command))
+
+
+def too_many_waiting_error(place: str) -> Overloaded:
+    return Overloaded(
+        f"too many messages are waiting for {place}; the message was not stored: "
+        "wait for confirms before publishing more",
+        reason="producer_queue",
+        retry_after_ms=RETRY_MS,
+    )
+
+
+def _reject(copies: list[Copy], error: Exception) -> None:
+    for copy in copies:
+        copy.reject(error)
 
 
 def _least(per_batch: int, backlog: int | None, per_s: int | None) -> int:
@@ -189,9 +280,12 @@ def _part_may_fit(error: Exception, probed: bool) -> bool:
 class Accumulators:
     """This node's accumulators, by Raft group."""
 
-    def __init__(self, forwarder: PublishForwarder, catalogue: Catalogue, max_batch_bytes: int) -> None:
+    def __init__(
+        self, forwarder: PublishForwarder, rpc: RpcClient, catalogue: Catalogue, max_batch_bytes: int
+    ) -> None:
         self.catalogue = catalogue
         self.forwarder = forwarder
+        self.rpc = rpc
         self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
         self._by_group: dict[int, Accumulator] = {}
         self._sweep_at = 64

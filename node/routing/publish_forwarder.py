@@ -11,22 +11,23 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from cluster.admission.limits import NodePressure
+from cluster.model.features import PARITY_FEATURE
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch, TryNode
 from node.groups.leader_cache import LeaderCache
 from node.partition.mailbox import ClientGone
-from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published
+from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published, behind_refused_error
 from node.replicas import Replicas
 from node.routing.rpc_client import is_transient, no_leader_error, search_timeout_error
 from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, remote_client_id
-from node.state.forward_dedup import FORWARD_WINDOW
+from node.state.forward_dedup import FORWARD_WINDOW, SENDER_IDLE_MS_MAX
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import Closed, NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, StorageDamaged
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
-from replication.runtime.actor import Actor, Host, Promise, rejected
+from replication.runtime.actor import Actor, Host, Promise
 from replication.runtime.environment import Buffer
 
 PUBLISH_TIMEOUT_MS = PUBLISH_WAIT_MS + SEARCH_MS
@@ -47,7 +48,21 @@ MEMORY_RETRY_MS = 500
 """Retry delay suggested to the client when this node is low on memory."""
 CLIENT_GONE_MS = 5_000
 """Timeout for telling a leader to drop waiting publishes. If that fails, they time out by themselves."""
+STALL_MS_MAX = SENDER_IDLE_MS_MAX // 2
+"""How long a publish with `on_stall` waits for a leader. Much later, a leader may not recognize it as a retry."""
+RESEND_MS_MIN = 10
+RESEND_MS_MAX = 1_000
+"""Bounds of the delay before this node resends a refused publish."""
 NS_PER_MS = 1_000_000
+
+
+class FlowControl(NamedTuple):
+    """A gateway's request to hold back its client's publishes in order under overload, and not refuse them."""
+
+    on_wait: Callable[[PlaitError, Promise[Any]], None]
+    """Called with the reason why a publish waits, so that the gateway can slow the client until it is done."""
+    unacknowledged: bool
+    """Whether the client never learns the result."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,6 +82,16 @@ class PendingPublish:
     """The attempt in flight, if any."""
     maybe_stored: bool = False
     """Whether an earlier attempt ended with an unknown outcome."""
+    after: PendingPublish | None = None
+    """The client's previous publish. This one is refused unless that one is accepted."""
+    on_stall: Callable[[PlaitError], None] | None = None
+    """If set, a publish that may be stored keeps waiting for a leader, and each failed search is reported here."""
+    stalled_ns: int = 0
+    """When `on_stall` was last called."""
+
+    def follows_refused(self) -> bool:
+        error = self.after.promise.error if self.after is not None else None
+        return isinstance(error, PlaitError) and can_resend(error)
 
     def wait_left_ms(self, now_ns: int) -> int:
         """Return how much longer backpressure may hold the publish back before it is rejected."""
@@ -231,6 +256,10 @@ class PublishQueue(Actor):
             return
         while self._waiting and self._target and not self._draining:
             pending = next(iter(self._waiting.values()))
+            if pending.after is not None and pending.follows_refused():
+                self._remove(pending)
+                pending.promise.reject(behind_refused_error())
+                continue
             if not self._has_capacity(pending):
                 if self.alarm_ns is None:
                     self.host.alarm(self._forwarder.now_ns() + QUEUE_CHECK_MS * NS_PER_MS, self, None)
@@ -243,6 +272,8 @@ class PublishQueue(Actor):
             return False
         if self._target == self._forwarder.node_id:
             return self._is_in_term()
+        if pending.after and not pending.after.promise.done and self._forwarder.features() < PARITY_FEATURE:
+            return False  # an older leader does not check `after`
         if self._in_flight_bytes and self._in_flight_bytes + pending.size_bytes > QUEUE_BYTES_IN_FLIGHT:
             return False
         window = self._forwarder.window(self._target)
@@ -269,6 +300,7 @@ class PublishQueue(Actor):
         self._in_flight_bytes += pending.size_bytes
         forwarder, incarnation, now_ns = self._forwarder, self._forwarder.incarnation, self._forwarder.now_ns()
         attempt.then(partial(self._on_result, pending))
+        after = pending.after.number if pending.after is not None and not pending.after.promise.done else 0
         if self._target == forwarder.node_id:
             forward_id = (incarnation, pending.number)
             publish = Publish(
@@ -278,6 +310,7 @@ class PublishQueue(Actor):
                 forward_id,
                 attempt,
                 wait_ms=pending.wait_left_ms(now_ns),
+                after=after,
             )
             forwarder.replicas.store(self._group, publish)
             return
@@ -294,6 +327,7 @@ class PublishQueue(Actor):
             sequence,
             pending.client,
             pending.wait_left_ms(now_ns),
+            *([after] if after else []),
         ]
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
@@ -317,7 +351,7 @@ class PublishQueue(Actor):
             # A replica with a failed disk cannot tell whether an earlier attempt was stored.
             definite = not isinstance(error, StorageDamaged)
             pending.promise.reject(
-                error if definite or not pending.maybe_stored else self._unknown_outcome_error()
+                error if definite or not pending.maybe_stored else unknown_outcome_error(self._partition_name)
             )
         else:
             assert isinstance(error, PlaitError), "only a PlaitError can be transient"
@@ -418,25 +452,26 @@ class PublishQueue(Actor):
         """Reject publishes whose leader search has timed out, or all publishes if the partition is deleted."""
         deleted = self._forwarder.is_deleted(self._group)
         for pending in list(self._waiting.values()):
-            started_ns = max(pending.arrived_ns, self._search_started_ns)
+            started_ns = max(pending.arrived_ns, self._search_started_ns, pending.stalled_ns)
             if deleted:
                 error: PlaitError = NotFound(f"{self._partition_name} was deleted; nothing was stored")
             elif now_ns - started_ns >= SEARCH_MS * NS_PER_MS:
                 error = search_timeout_error(no_leader_error(self._group))
             else:
                 continue
+            may_wait = now_ns - pending.arrived_ns < STALL_MS_MAX * NS_PER_MS and not deleted
+            if pending.maybe_stored and pending.on_stall is not None and may_wait:
+                pending.stalled_ns = now_ns
+                pending.on_stall(error)
+                continue
             self._remove(pending)
-            pending.promise.reject(self._unknown_outcome_error() if pending.maybe_stored else error)
-
-    def _unknown_outcome_error(self) -> OutcomeUnknown:
-        return OutcomeUnknown(
-            f"{self._partition_name} lost its leader while the batch was in flight, and no new leader "
-            "was found: the batch may or may not be stored; an idempotent producer can safely resend it"
-        )
+            is_unknown = pending.maybe_stored and not (deleted and pending.on_stall)
+            pending.promise.reject(unknown_outcome_error(self._partition_name) if is_unknown else error)
 
     def _remove(self, pending: PendingPublish) -> None:
         del self._pending[pending.number]
         self._waiting.pop(pending.number, None)
+        pending.after = None  # a long burst must not stay in memory as one chain
 
 
 class PublishForwarder:
@@ -451,6 +486,7 @@ class PublishForwarder:
         peers: Peers,
         incarnation: int,
         pressure: NodePressure,
+        features: Callable[[], int],
     ) -> None:
         """`incarnation` identifies this run of the node for deduplication (node/state/forward_dedup.py)."""
         self.host = host
@@ -460,6 +496,7 @@ class PublishForwarder:
         self.peers = peers
         self.incarnation = incarnation
         self._pressure = pressure
+        self.features = features
         self.node_id = leaders.node_id
         self._queues: dict[int, PublishQueue] = {}
         self._windows: dict[int, PeerWindow] = {}
@@ -474,14 +511,18 @@ class PublishForwarder:
         wait_ms: int = PUBLISH_WAIT_MS,
     ) -> Promise[Published]:
         """Send a batch to its partition's leader. `name` identifies the partition in error messages."""
+        pending = PendingPublish(batch, len(batch), header, client, self.now_ns(), wait_ms)
+        self.send(group, name, pending)
+        return pending.promise
+
+    def send(self, group: int, name: str, pending: PendingPublish) -> None:
         queue = self._queues.get(group)
         if queue is None:
             if self.is_deleted(group):  # deleted while the batch was being validated
-                return rejected(NotFound(f"{name} was deleted; the batch was not stored"))
+                pending.promise.reject(NotFound(f"{name} was deleted; the batch was not stored"))
+                return
             queue = self._queues[group] = PublishQueue(self, group, name)
-        pending = PendingPublish(batch, len(batch), header, client, self.now_ns(), wait_ms)
         queue.enqueue(pending)
-        return pending.promise
 
     def client_gone(self, client: str) -> None:
         """Abandon all pending publishes of a disconnected client."""
@@ -517,6 +558,22 @@ class PublishForwarder:
 
     def now_ns(self) -> int:
         return self.host.clock.monotonic_ns()
+
+
+def can_resend(error: PlaitError) -> bool:
+    """Return whether a publish was certainly not stored, and may be if it is sent again."""
+    return error.retriable and not error.unknown
+
+
+def retry_delay_ns(error: PlaitError) -> int:
+    return min(max(round(error.retry_after_s * 1_000), RESEND_MS_MIN), RESEND_MS_MAX) * NS_PER_MS
+
+
+def unknown_outcome_error(partition_name: str) -> OutcomeUnknown:
+    return OutcomeUnknown(
+        f"{partition_name} lost its leader while the batch was in flight, and no new leader "
+        "was found: the batch may or may not be stored; an idempotent producer can safely resend it"
+    )
 
 
 def _disconnected_error() -> Closed:

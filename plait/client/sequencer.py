@@ -1,7 +1,7 @@
 """Ordering, retries and idempotence for one partition's batches. Does no I/O.
 
-Up to five batches are in flight. After a transient error or a disconnect, failed batches are resent in order once
-nothing else is in flight.
+Up to five batches are in flight, or one without idempotence, because the broker would store those behind a refused
+one. After a transient error or a disconnect, failed batches are resent in order once nothing else is in flight.
 
 An idempotent batch keeps its producer id, epoch and sequence across retries (Kafka protocol guide, "Record Batch";
 KIP-98). The broker remembers a producer's last five batches per partition, and so deduplicates retries. A
@@ -149,7 +149,7 @@ class Sequencer:
         taken: list[Batch] = []
         if self._retries or now_s < self._not_before_s:
             return taken
-        limit = BATCHES_IN_FLIGHT_MAX if self._known or not self._idempotent else 1
+        limit = BATCHES_IN_FLIGHT_MAX if self._known and self._idempotent else 1
         while self._waiting and len(self._in_flight) < limit:
             first = self._waiting[0]
             if _too_late_to_retry(first, now_s) or not self._ready(first):

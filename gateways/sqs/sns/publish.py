@@ -18,6 +18,7 @@ from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
 from gateways.sqs.request import Context, Handlers, Request, Result
 from gateways.sqs.sns.filter_policy import compile_policy
 from gateways.sqs.sns.notification import Content, Notification, notification_of
+from gateways.sqs.sns.partial_publishes import Attempt, PartialPublishes
 from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
 from node.broker.access.fanouts import Orphan, Subscriber
@@ -109,29 +110,44 @@ async def _topic(request: Request, arn: str) -> Topic:
 
 async def _send_all(request: Request, topic: Topic, notifications: list[Notification]) -> list[Result | Exception]:
     """Publish the messages in order, and return the outcome of each."""
-    sent: list[tuple[Result, Promise[int]]] = []
+    sent: list[Promise[Result]] = []
     for notification in notifications:
         try:
             sent.append(_send(request, topic, notification))
         except (AwsError, PlaitError) as error:
-            sent.append(({}, rejected(error)))
-    await when_done([stored for _, stored in sent], dict).wait()
-    return [stored.error or result for result, stored in sent]
+            sent.append(rejected(error))
+    await when_done(sent, dict).wait()
+    return [each.error or each.result() for each in sent]
 
 
-def _send(request: Request, topic: Topic, notification: Notification) -> tuple[Result, Promise[int]]:
-    notification.message_id, notification.time_ms = request.context.new_id(), request.env.clock.wall_ms()
+def _send(request: Request, topic: Topic, notification: Notification) -> Promise[Result]:
+    failures, source = request.context.state(PartialPublishes), (request.principal.user, topic.name)
+    attempt = failures.take(source, notification) or Attempt(request.context.new_id(), request.env.clock.wall_ms())
+    notification.message_id, notification.time_ms = attempt.message_id, attempt.time_ms
     result = {"MessageId": notification.message_id}
     if notification.dedup_id:
         result["SequenceNumber"] = notification.sequence_number = request.context.state(Sequence).next()
     orphans = [each for each in topic.orphans if _accepts(each, notification)]
     receivers = [each for each in topic.subscribers if _accepts(each, notification)]
     receivers += [Subscriber(name, target, attributes) for name, target, attributes in orphans if target]
+    receivers = [each for each in receivers if each.topic.topic_id not in attempt.stored]
     copies = [_copy(request, topic, notification, each) for each in receivers]
     stored = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
     for each in orphans:
         request.context.metrics.undeliverable["dead-lettered" if each.dead_letter else "dropped"] += 1
-    return result, stored
+
+    def finish() -> Result:
+        error = next((copy.error for copy in stored if copy.error is not None), None)
+        if error is None:
+            return result
+        done = attempt.stored | {
+            each.topic.topic_id for each, copy in zip(receivers, stored, strict=True) if copy.value
+        }
+        if done:
+            failures.remember(source, notification, attempt._replace(stored=done))
+        raise error
+
+    return when_done(stored, finish)
 
 
 def _accepts(subscriber: Subscriber | Orphan, notification: Notification) -> bool:

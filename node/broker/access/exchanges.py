@@ -15,6 +15,7 @@ from node.broker.access.services import Services
 from node.broker.exchange_publisher import Destinations, Plan
 from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.requests import map_result
+from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound, PermissionDenied, PlaitError
@@ -86,6 +87,7 @@ class SessionExchanges:
         *,
         key: bytes | None = None,
         more_keys: Sequence[str] = (),
+        flow: FlowControl | None = None,
     ) -> Promise[int]:
         """Route a message. Resolve to the number of copies once all are committed, or to 0 if it is unroutable.
 
@@ -93,6 +95,7 @@ class SessionExchanges:
         BCC). Messages of one `client` keep their order, and are stored even if it disconnects. Never raises:
         rejects with NotFound for a missing exchange, PermissionDenied (also for an internal exchange),
         RecordTooLarge, BadRequest or BatchInvalid if nothing was stored, OutcomeUnknown if only some copies were.
+        With `flow`, each copy waits for its own destination through any overload or failover.
         """
         publisher = self._broker.exchange_publisher
         try:
@@ -100,11 +103,11 @@ class SessionExchanges:
             if plan is None or more_keys or self._version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
             if plan is not None and client not in publisher.held:
-                return publisher.publish(plan, value, key, headers, client)
+                return publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
-        retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys)
-        return publisher.when_current(client, len(value or b"") + len(headers), retry)
+        retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys, flow)
+        return publisher.when_current(client, len(value or b"") + len(headers), retry, flow)
 
     def _publish_now(
         self,
@@ -115,12 +118,13 @@ class SessionExchanges:
         client: str,
         key: bytes | None,
         more_keys: Sequence[str],
+        flow: FlowControl | None,
     ) -> Promise[int]:
         try:
             plan = self._plan(exchange, routing_key, more_keys, headers, is_current=True)
             if plan is None:
                 return resolved(0)
-            return self._broker.exchange_publisher.publish(plan, value, key, headers, client)
+            return self._broker.exchange_publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
 

@@ -108,8 +108,10 @@ class SessionFanouts:
                 orphans.append(Orphan(self._guard.names.unqualify(each.destination), target, attributes))
         return orphans
 
-    def publish(self, name: str, copies: Sequence[tuple[Subscriber, bytes, Headers]], client: str) -> Promise[int]:
-        """Store a value and headers for subscribers or orphans' dead-letter queues, like `exchanges.publish`."""
+    def publish(
+        self, name: str, copies: Sequence[tuple[Subscriber, bytes, Headers]], client: str
+    ) -> list[Promise[int]]:
+        """Store a value and headers for subscribers or orphans' dead-letter queues. Each has its own result."""
         self._exchanges.require("write", name)
         messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
         return self._broker.exchange_publisher.publish_each(name, messages, client)

@@ -17,6 +17,7 @@ from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
+from node.routing.publish_forwarder import FlowControl
 from node.rpc.dedup import Originals
 from plait.wire.errors import PlaitError
 from plait.wire.pinning import parse_pinned
@@ -34,9 +35,15 @@ class SessionPublisher:
         return self._publisher.new_producer()
 
     def publish(
-        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int = -1
+        self,
+        name: str,
+        partition: int,
+        batch: Buffer,
+        client: str,
+        wait_ms: int = -1,
+        flow: FlowControl | None = None,
     ) -> Promise[Published]:
-        return self._publisher.publish(self._guard.key("write", name), partition, batch, client, wait_ms)
+        return self._publisher.publish(self._guard.key("write", name), partition, batch, client, wait_ms, flow)
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
         return self._publisher.originals(self._guard.key("write", name), dedup_ids)

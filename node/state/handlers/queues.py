@@ -24,6 +24,10 @@ def settings_barrier(state: State, _: int, log_time_ms: int, version: int) -> No
     state.barrier_version = max(state.barrier_version, version)
 
 
+def count_discards(state: State, _: int, log_time_ms: int, subscription: str, reason: str, records: int) -> None:
+    state.shared[subscription].dropped_now[reason] += records
+
+
 def purge_step(
     state: State,
     _: int,

@@ -45,6 +45,7 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.NODE_RESTARTED_STEP: lease_expiry.node_restarted_step,
     Command.CONFIGURE: queues.configure,
     Command.SETTINGS_BARRIER: queues.settings_barrier,
+    Command.COUNT_DISCARDS: queues.count_discards,
     Command.PURGE: queues.purge_step,
     Command.DROP: queues.drop,
     Command.DEAD_LETTER: queues.dead_letter,

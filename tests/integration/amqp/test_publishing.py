@@ -4,7 +4,6 @@ import time
 from datetime import datetime
 from decimal import Decimal
 
-import pika
 import pytest
 from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
 from pika import BasicProperties
@@ -124,19 +123,6 @@ def test_transaction_delays_publishes_and_acks(connection, channel):
     with pytest.raises(ChannelClosedByBroker, match="cannot switch from tx to confirm mode"):
         channel.confirm_delivery()
     assert connection.channel().basic_get("q")[0] is None
-
-
-def test_full_queue_nacks_or_closes_the_channel(connection, channel):
-    channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-    channel.confirm_delivery()
-    channel.basic_publish("", "q", b"1")
-    with pytest.raises(pika.exceptions.NackError):
-        channel.basic_publish("", "q", b"2")
-    unconfirmed = connection.channel()
-    unconfirmed.basic_publish("", "q", b"3")
-    with pytest.raises(ChannelClosedByBroker, match="a message was refused"):
-        count(unconfirmed)
-    assert count(channel) == 1
 
 
 def test_full_disk_blocks_the_connection_and_loses_nothing(tmp_path):

@@ -68,7 +68,14 @@ class Node:
         leaders = LeaderCache(1, self.replicas.group, lambda group: [1])
         peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
         self.forwarder = PublishForwarder(
-            self.queue.host, leaders, self.replicas, lambda group: False, peers, incarnation, NodePressure()
+            self.queue.host,
+            leaders,
+            self.replicas,
+            lambda group: False,
+            peers,
+            incarnation,
+            NodePressure(),
+            lambda: FEATURES,
         )
 
     def publish(self, value: bytes, priority: str = "", compression: str = "gzip") -> Promise[Published]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
+from unittest.mock import patch
 
 import anyio
 import pytest
@@ -174,20 +175,20 @@ async def test_route_switch_waits_for_in_flight_batches(
     async with topic_of(cluster) as topic:
         await publish(topic, numbers(0, 20))
         cluster.lead_at(1)
-        producer = topic.producer(linger_ms=1, idempotent=False)  # which a gap does not hold up
+        producer = topic.producer(linger_ms=1)
         await producer.send(b"20")
         await producer.flush()
         cluster.lead_at(2)
         before = cluster.published()
-        held = iter(["ignore"])
-        cluster.peers[0].script = lambda request: (
-            next(held, "carry out") if isinstance(request, Publish) else "carry out"
-        )
-        for value in numbers(21, 24):
-            await producer.send(value)
-            await anyio.sleep(0.1)
-        assert cluster.published() == [before[0] + 2, *before[1:]], "21 has no answer, that to 22 says where to go"
+        old, held = cluster.peers[0], []
+        with patch.object(old, "take", lambda *call: held.append(call)):
+            for value in numbers(21, 23):
+                await producer.send(value)
+                await anyio.sleep(0.1)
+        old.take(*held[0])
+        await producer.send(b"23")
+        await anyio.sleep(0.1)
+        assert cluster.published() == [before[0] + 1, *before[1:]], "21's response names the leader; 22 has none"
         cluster.peers[0].break_all()
-        with pytest.raises(plait.OutcomeUnknown):
-            await producer.aclose()
-    assert cluster.values == [*numbers(0, 21), b"22", b"23"]
+        await producer.aclose()
+    assert cluster.values == numbers(0, 24)

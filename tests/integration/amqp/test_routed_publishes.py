@@ -1,0 +1,140 @@
+"""A routed publish is stored once in each destination, and in order, whatever happens to the others."""
+
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pika
+import pytest
+from pamqp.commands import Basic, Confirm, Connection, Queue
+
+from tests.integration.amqp.broker import running_broker, wait_until
+from tests.integration.amqp.raw import RawClient, message
+from tests.integration.amqp.test_publishing import count
+from tests.integration.amqp.test_queues_cluster import three_brokers
+
+FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
+
+
+def fanout(channel, **queues):
+    channel.exchange_declare("all", "fanout")
+    for name, arguments in queues.items():
+        channel.queue_declare(name, durable=True, arguments=arguments)
+        channel.queue_bind(name, "all")
+
+
+def drain(channel, queue):
+    deliveries = channel.consume(queue, auto_ack=True) if (total := count(channel, queue)) else ()
+    found = [int(next(deliveries)[2].split(b" ")[0]) for _ in range(total)]
+    channel.cancel()
+    return found
+
+
+def burst(numbers, size_bytes=0):
+    return b"".join(message("", b"%d " % number + bytes(size_bytes), exchange="all") for number in numbers)
+
+
+def confirms(client, total):
+    """Return whether each publish was acknowledged."""
+    found = []
+    while len(found) < total:
+        frame = client.until(Basic.Ack | Basic.Nack)
+        found += [isinstance(frame, Basic.Ack)] * (frame.delivery_tag - len(found))
+    return found
+
+
+def test_full_queue_drops_and_counts_while_its_neighbour_gets_one_copy(broker, channel):
+    fanout(channel, small=FULL, healthy={})
+    for number in range(50):
+        channel.basic_publish("all", "", b"%d" % number)
+    assert drain(channel, "healthy") == list(range(50))
+    assert drain(channel, "small") == [0]
+    with broker.native() as client:
+        wait_until(lambda: client.describe("small").details.get("discarded") == {"overflow": 49})
+
+
+def test_full_queue_causes_a_nack_and_no_second_copy(broker, channel):
+    fanout(channel, small=FULL, healthy={})
+    with RawClient(broker).open() as client:
+        client.send(Confirm.Select(), burst(range(20)))
+        assert confirms(client, 20) == [True] + [False] * 19
+    assert drain(channel, "healthy") == list(range(20))
+
+
+def test_full_queue_fails_a_transaction(channel):
+    fanout(channel, small=FULL, healthy={})
+    channel.tx_select()
+    for body in (b"0", b"1"):
+        channel.basic_publish("all", "", body)
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="partial tx completion"):
+        channel.tx_commit()
+
+
+def test_copies_wait_in_order_for_disk_space(tmp_path):
+    with running_broker(tmp_path) as broker, broker.native() as admin, broker.connect() as connection:
+        fanout(channel := connection.channel(), first={}, second={})
+        admin.change_cluster_settings({"min_free_bytes": 1 << 40})
+        with RawClient(broker).open() as client, ThreadPoolExecutor() as pool:
+            client.send(Confirm.Select())
+            blocked, sent = pool.submit(client.until, Connection.Blocked), 0
+            while not blocked.done():
+                client.send(burst(range(sent, sent + 10)))
+                sent += 10
+                time.sleep(0.02)
+            admin.change_cluster_settings({"min_free_bytes": 1 << 20})
+            client.send(burst(range(sent, sent + 500)), Queue.Declare(queue="first", passive=True))
+            client.until(Queue.DeclareOk)
+        assert drain(channel, "first") == drain(channel, "second") == list(range(sent + 500))
+
+
+@pytest.mark.verify
+def test_many_connections_that_overload_one_queue_keep_their_order(broker, channel):
+    fanout(channel, first={})
+
+    def publish(first):
+        with RawClient(broker).open() as client:
+            client.send(Confirm.Select(), burst(range(first, first + 200), 100_000))
+            return confirms(client, 200)
+
+    with ThreadPoolExecutor(16) as pool:
+        assert all(map(all, pool.map(publish, range(0, 3_200, 200))))
+    found = drain(channel, "first")
+    assert sorted(found, key=lambda number: number // 200) == list(range(3_200))
+
+
+@pytest.mark.verify
+def test_exclusive_queue_on_a_killed_node_causes_no_duplicates(tmp_path):
+    with three_brokers(tmp_path) as brokers, brokers[0].connect() as connection:
+        fanout(channel := connection.channel(), healthy={})
+        owner = brokers[2].connect().channel()
+        owner.queue_declare("mine", exclusive=True)
+        owner.queue_bind("mine", "all")
+        with RawClient(brokers[0]).open() as client:
+            client.send(Confirm.Select(), burst(range(500)))
+            brokers[2].process.kill()
+            client.send(burst(range(500, 1_000)))
+            assert all(confirms(client, 1_000))
+        assert drain(channel, "healthy") == list(range(1_000))
+
+
+@pytest.mark.verify
+def test_publishes_outlast_the_loss_of_a_majority(tmp_path):
+    with three_brokers(tmp_path) as brokers, brokers[0].native() as admin:
+        with brokers[0].connect() as connection:
+            fanout(connection.channel(), first={}, second={})
+        with RawClient(brokers[0]).open() as client:
+            client.send(Confirm.Select(), burst(range(100)))
+            assert all(confirms(client, 100))
+            for broker in brokers[1:]:
+                broker.process.send_signal(signal.SIGSTOP)
+            client.send(burst(range(100, 300)))
+            time.sleep(12)  # two searches for a leader
+            for broker in brokers[1:]:
+                broker.process.send_signal(signal.SIGCONT)
+            client.send(burst(range(300, 400)))
+            assert all(confirms(client, 400))
+        assert admin.queue("first").backlog().records == 400
+        with brokers[0].connect() as connection:
+            assert (
+                drain(connection.channel(), "first") == drain(connection.channel(), "second") == list(range(400))
+            )
