@@ -258,12 +258,13 @@ class FetchHandler:
     def _is_removed(self, entry: Entry, uncommitted: bool) -> bool:
         """Return whether a batch was aborted or completely compacted away.
 
-        Both are checked because compacting an aborted batch also removes it from the aborted set.
+        Both are checked because compacting an aborted batch also removes it from the aborted set. Neither has
+        offsets below the start offset, which may lie inside the batch.
         """
-        first, compacted = entry.base_offset, self._state.compaction
+        first, compacted = max(entry.base_offset, self._state.start_offset), self._state.compaction
         if not uncommitted and first in self._state.transactions.aborted:
             return True
-        return first < compacted.end and not compacted.kept(first, first + entry.record_count - 1)
+        return first < compacted.end and not compacted.kept(first, entry.base_offset + entry.record_count - 1)
 
     def _out_of_range(self, offset: int) -> OffsetOutOfRange:
         start, end = self._state.start_offset, self._state.last_stable_offset

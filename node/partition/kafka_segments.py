@@ -45,8 +45,9 @@ class KafkaSegments:
             return 0
         if settings.retention_ms is None:
             return None
-        last = bisect_left(self._bytes, self._bytes[first] + self._rules.segment_bytes, hi=len(self._bytes) - 1)
-        return min(self._time_ms(first) + self._rules.segment_ms, self._time_ms(last)) + settings.retention_ms
+        last = bisect_left(self._bytes, self._bytes[first] + self._rules.segment_bytes)
+        last_ms = self._time_ms(last) if last < len(self._bytes) else self._end_ms()
+        return min(self._time_ms(first) + self._rules.segment_ms, last_ms) + settings.retention_ms
 
     def cleanable_end(self, log_time_ms: int, lag_ms: int) -> int:
         """Return the offset below which segments are closed, stable and older than the compaction lag."""
@@ -74,6 +75,11 @@ class KafkaSegments:
         log_time_ms = self._log_times[point]
         return max(log_time_ms, min(self._timestamps[point], log_time_ms + self._rules.ahead_ms))
 
+    def _end_ms(self) -> int:
+        """Return the time of the log's end, which in Kafka may be a transaction marker."""
+        state = self._state
+        return max(self._time_ms(-1), state.log_time_ms if state.transactions.is_used else 0)
+
     def _last_stamped_by(self, time_ms: int) -> int:
         by_log_time = bisect_right(self._log_times, time_ms - self._rules.ahead_ms)
         return max(bisect_right(self._timestamps, time_ms), by_log_time) - 1
@@ -94,14 +100,16 @@ class KafkaSegments:
             by_time = bisect_left(self._log_times, log_time_ms - rules.segment_ms) - 1
         else:
             by_time = self._last_stamped_by(min(timestamp_ms, log_time_ms + rules.ahead_ms) - rules.segment_ms - 1)
+        if self._state.transactions.is_used:  # a segment may start with a marker, which has the broker's time
+            by_time = min(by_time, self._last_by(self._time_ms(point) - rules.segment_ms - 1))
         return max(by_time, self._segment_size_before(point))
 
     def _older_than(self, time_ms: int) -> int:
         """Return the last point whose records are in segments with nothing after `time_ms`."""
-        point = self._last_by(time_ms)
-        if point == len(self._offsets) - 1:
-            return point
-        return max(self._last_by(time_ms - self._rules.segment_ms), self._segment_size_before(point))
+        if self._end_ms() <= time_ms:
+            return len(self._offsets) - 1
+        by_size = self._segment_size_before(self._last_by(time_ms))
+        return max(self._last_by(time_ms - self._rules.segment_ms), by_size)
 
     def _beyond_size(self, limit_bytes: int) -> int:
         """Return the last point whose records are in segments that have `limit_bytes` after them."""

@@ -267,7 +267,8 @@ class LogCleaner:
             offset = chunk.end
             swept = await self._run_throttled(keys.sweep, chunk, until, min(expired_before, last))
             tombstones += swept.tombstones
-            found = normalize((*swept.removable, *(each for each in chunk.aborted if each[1] < last)))
+            aborted = (each for each in chunk.aborted if each[1] < min(last, until))
+            found = normalize((*swept.removable, *aborted))
             removable = self._within_gap_limit(found, chunk.kept)
             skipped += len(found) - len(removable)
             if removable:
@@ -320,13 +321,11 @@ class LogCleaner:
             return None
         end = entries[-1].base_offset + entries[-1].record_count
         kept, aborted_offsets = self._state.compaction.kept(offset, end - 1), self._state.transactions.aborted
-        aborted = [
-            (entry.base_offset, entry.base_offset + entry.record_count - 1)
-            for entry in entries
-            if entry.base_offset in aborted_offsets
-        ]
+        # A batch is tested by its last offset, because the start offset may lie inside it.
+        spans = [(entry.base_offset, entry.base_offset + entry.record_count - 1) for entry in entries]
+        aborted = [span for span in spans if span[1] in aborted_offsets]
         if aborted:
-            entries = [entry for entry in entries if entry.base_offset not in aborted_offsets]
+            entries = [each for each, span in zip(entries, spans, strict=True) if span[1] not in aborted_offsets]
         return Chunk(entries, kept, end, aborted)
 
     async def _submit(self, term: int, pass_settings: TopicSettings, command: list[Any]) -> None:

@@ -119,6 +119,11 @@ class Transactions:
         """The number of records published by open transactions."""
         return sum(each.published for each in self.open.values())
 
+    @property
+    def is_used(self) -> bool:
+        """Whether a transaction has ever ended here. The fence of the last one is never dropped."""
+        return bool(self._fences)
+
     # Commands
 
     def begin(self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int) -> PlaitError | None:

@@ -14,6 +14,7 @@ from cluster.model.kafka_configs import CREATED, segment_rules
 from cluster.model.topic_settings import TopicSettings
 from node.partition import log_cleaner
 from node.partition.kafka_segments import KafkaSegments
+from node.records.entries import Command
 from node.state import time_index
 from node.state.machine import PartitionState
 from tests.unit.node.partition.test_log_cleaner import World
@@ -144,6 +145,32 @@ async def test_a_pass_and_tombstones_wait_for_the_dirty_ratio_or_the_maximum_lag
         assert await later(world, 2_000, ("key 0", b"new")) == list(range(22))
         remaining = await later(world, 10 * HOUR_MS, ("last", b""))
         assert remaining == list(range(2 if compacts else 0, 23))
+
+
+async def test_markers_delay_the_end_of_a_segment(autojump_clock: MockClock) -> None:
+    settings = kafka_topic({"segment.ms": 5_000}, retention_ms=1_000)
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings)
+        world.submit([Command.BEGIN_TRANSACTION, 7, 0, 10**9])
+        world.publish(("a", b"1"), transaction=(7, 0))
+        world.stamp_ms += 3_000
+        world.submit([Command.END_TRANSACTION, 7, 0, True, 10**9])
+        segments = segments_of(world.state, settings)
+        assert segments.retention_due_ms(settings) == world.stamp_ms + 1_000
+        assert [segments.retention_point(settings, world.stamp_ms + age_ms) for age_ms in (999, 1_000)] == [0, 1]
+        append(world.state, 100, world.stamp_ms + 1, world.stamp_ms - 3_000)
+        append(world.state, 100, world.stamp_ms + 2, world.stamp_ms + 2_500)
+        assert segments.cleanable_end(world.stamp_ms, 0) == 1, "a marker may have begun the second segment"
+
+
+async def test_aborted_records_stay_in_the_active_segment(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, kafka_topic({"segment.bytes": 2_000}, cleanup="compact"))
+        world.publish(("a", b"1"), ("a", b"2"))
+        world.submit([Command.BEGIN_TRANSACTION, 7, 0, 10**9])
+        world.publish(("b", bytes(1_000)), transaction=(7, 0))
+        world.submit([Command.END_TRANSACTION, 7, 0, False, 10**9])
+        assert await later(world, 0, ("c", bytes(1_000))) == [1, 2, 3]
 
 
 async def test_retention_bytes_counts_the_size_after_compaction(
