@@ -180,6 +180,12 @@ class ClassicGroups:
             if any(member.rejoined for member in group.members.values()):  # static members leave only by session
                 _start_generation(group)
 
+    def keep_empty(self, name: str, log_time_ms: int) -> None:
+        """Add an empty group of consumers, unless the name is known. Raises LimitReached."""
+        if name not in self._groups:
+            self._make_room()
+            self._groups[name] = ClassicGroup("consumer", emptied_ms=log_time_ms)
+
     def forget(self, name: str) -> None:
         """Delete a group that has no members."""
         if not self.has_members(name):

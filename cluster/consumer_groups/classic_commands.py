@@ -79,7 +79,14 @@ class DeleteGroup(Struct, frozen=True, array_like=True, tag=5):
     group: str
 
 
-ClassicCommand = Join | Assign | Leave | TimeOutRebalance | DeleteGroup
+class NoteEmpty(Struct, frozen=True, array_like=True, tag=6):
+    """Keep a group whose last Kafka member has left, and restart its offsets' expiry. Needs feature level 7."""
+
+    group: str
+    log_time_ms: int
+
+
+ClassicCommand = Join | Assign | Leave | TimeOutRebalance | DeleteGroup | NoteEmpty
 _DECODER: msgpack.Decoder[ClassicCommand] = msgpack.Decoder(ClassicCommand)
 
 

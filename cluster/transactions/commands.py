@@ -91,6 +91,8 @@ class SettleOffsets:
     committed: bool
     until_ms: int
     log_time_ms: int
+    supersedes: bool = False
+    """Whether Kafka offsets replace those that others staged earlier. Encoded only if set; needs level 7."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +187,7 @@ _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
 def encode_transaction_command(command: TransactionCommand) -> bytes:
     fields = [_NUMBERS[type(command)], *astuple(command)]
-    if isinstance(command, BeginTransaction) and not command.user:
+    if isinstance(command, BeginTransaction | SettleOffsets) and fields[-1] in ("", False):
         fields.pop()
     return bytes((TRANSACTION_COMMAND,)) + cbor2.dumps(fields, canonical=True)
 
@@ -197,8 +199,8 @@ def decode_transaction_command(payload: bytes) -> TransactionCommand:
         kind, types = _KINDS[number]
     except (cbor2.CBORError, ValueError, TypeError, KeyError, EOFError) as error:
         raise CommandUnknown(f"invalid transaction command: {payload!r:.100}") from error
-    if kind is BeginTransaction and len(values) > len(types):
-        types = (*types, str)
+    if kind in (BeginTransaction, SettleOffsets) and len(values) > len(types):
+        types = (*types, str if kind is BeginTransaction else bool)
     if payload[0] != TRANSACTION_COMMAND or tuple(map(type, values)) != types:
         raise CommandUnknown(f"{kind.__name__} with fields {values!r:.100}")
     fields: list[Any] = [tuple(value) if isinstance(value, list) else value for value in values]

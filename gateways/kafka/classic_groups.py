@@ -6,6 +6,7 @@ from typing import Any
 
 from gateways.kafka.consumer_protocol import CONSUMER, assigned_partitions, subscribed_topics
 from gateways.kafka.errors import Code, Scope
+from gateways.kafka.protocol_switch import stands_by
 from gateways.kafka.schemas.classic_groups import HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, SYNC_GROUP
 from gateways.kafka.session import Handlers, Request, Response
 from node.broker.classic_groups import Assignment, Caller, MemberProfile
@@ -33,16 +34,19 @@ def group_error_code(request: Request, error: PlaitError) -> Code:
 
 async def join_group(request: Request) -> Response:
     body, groups = request.body, request.broker.classic_groups
-    is_new = not body.member_id
+    is_new, profile = not body.member_id, _profile(request)
     prefix = (body.group_instance_id or request.client_id or "")[:MEMBER_ID_PREFIX_CHARACTERS]
     member_id = body.member_id or f"{prefix}-{request.session.env.random.randbytes(16).hex()}"
     try:
         if is_new and body.group_instance_id is None and request.version >= 4:
             await groups.issue_id(body.group_id, member_id).wait()
             return {"error_code": Code.MEMBER_ID_REQUIRED, "member_id": member_id}
-        joined = await groups.join(body.group_id, member_id, is_new, _profile(request)).wait()
+        joined = await groups.join(body.group_id, member_id, is_new, profile).wait()
     except PlaitError as error:
-        return {"error_code": group_error_code(request, error), "member_id": body.member_id}
+        code = group_error_code(request, error)
+        if body.protocol_type == CONSUMER and await stands_by(request, error, profile.topics):
+            code = Code.COORDINATOR_LOAD_IN_PROGRESS
+        return {"error_code": code, "member_id": body.member_id}
     response = {
         "generation_id": joined.generation,
         "protocol_type": body.protocol_type,

@@ -10,6 +10,7 @@ from typing import Any
 from gateways.kafka.classic_groups import group_error_code
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.group_admin import GROUP_OPERATIONS
+from gateways.kafka.protocol_switch import stands_by
 from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
@@ -54,6 +55,8 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         status = await request.broker.kafka_groups.heartbeat(heartbeat).wait()
     except PlaitError as error:
         code = _REASONS.get(error.details.get("reason", "")) or group_error_code(request, error)
+        if body.member_epoch == JOIN_EPOCH and await stands_by(request, error, body.subscribed_topic_names or ()):
+            code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
     response: Response = {
         "member_id": member_id,

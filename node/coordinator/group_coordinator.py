@@ -20,6 +20,7 @@ from cluster.consumer_groups.classic_commands import (
     ClassicCommand,
     Join,
     Leave,
+    NoteEmpty,
     TimeOutRebalance,
     decode_classic_command,
 )
@@ -80,6 +81,8 @@ class CoordinatorState:
         self.classic = ClassicGroups()
         self.on_classic_change: Callable[[str], None] = lambda name: None
         """Called with the name of a classic group that may have changed."""
+        self.on_emptied: Callable[[str], None] = lambda name: None
+        """Called with the name of a group whose last Kafka member has left."""
         self.transactions = CoordinatedTransactions(self.positions, lambda: self.groups, self.classic)
         self._wake_members = wake_members
         self.on_seek: Callable[[tuple[str, int]], None] = lambda place: None
@@ -99,11 +102,15 @@ class CoordinatorState:
             status, woken = apply_heartbeat(self.groups, heartbeat)
             self.classic.forget(heartbeat.group)
             self._wake_members(woken)
+            self._report_if_empty(heartbeat.group)
             return status
         if command[0] == CLASSIC_COMMAND:
             classic = decode_classic_command(command)
+            had_members = self.classic.has_members(classic.group)
             result = self._apply_classic(index, classic)
             self.on_classic_change(classic.group)
+            if had_members:
+                self._report_if_empty(classic.group)
             return result
         decoded = decode_command(command)
         if isinstance(decoded, CommitOffsets) and not decoded.is_seek:
@@ -132,7 +139,11 @@ class CoordinatorState:
             self._wake_members(woken)
             return assigned
         elif isinstance(decoded, LeaveGroup):
+            group = self.groups.group(decoded.group)
+            member = group.members.get(decoded.member) if group is not None else None
             self._wake_members([*self.groups.leave(decoded), (decoded.group, decoded.member)])
+            if member is not None and member.kafka is not None:
+                self._report_if_empty(decoded.group)
         elif isinstance(decoded, AcknowledgeAssignment):
             self._wake_members(self.groups.acknowledge(decoded))
         else:
@@ -154,9 +165,17 @@ class CoordinatorState:
             self.classic.assign(command)
         elif isinstance(command, TimeOutRebalance):
             self.classic.time_out(command)
+        elif isinstance(command, NoteEmpty):
+            self.positions.restart_expiry(command.group)
+            if self.groups.group(command.group) is None:
+                self.classic.keep_empty(command.group, command.log_time_ms)
         else:
             self._delete_group(index, command.group)
         return None
+
+    def _report_if_empty(self, name: str) -> None:
+        if self.groups.group(name) is None and not self.classic.has_members(name):
+            self.on_emptied(name)
 
     def _delete_group(self, index: int, name: str) -> None:
         if self.classic.has_members(name) or self.groups.group(name) is not None:
@@ -221,10 +240,11 @@ class Coordinator(Actor):
         partition_count: Callable[[int], int | None],
         send_marker: SendMarker,
         find_topic: Callable[[str | int], Topic | None] = lambda key: None,
+        has_parity: Callable[[], bool] = lambda: False,
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
-        `find_topic` takes a name or an id.
+        `find_topic` takes a name or an id. `has_parity` returns whether the cluster has feature level 7.
         """
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._wake_members)
@@ -234,6 +254,8 @@ class Coordinator(Actor):
         transactions.on_change = self.transactions.on_change
         self.classic = ClassicCoordinator(host, self.replica, self.state.classic, wall_ms)
         self.state.on_classic_change = self.classic.on_change
+        self.state.on_emptied = self._note_empty
+        self.has_parity = has_parity
         self._find_topic = find_topic
         self._refusal = refusal
         self._on_leadership = on_leadership
@@ -267,6 +289,10 @@ class Coordinator(Actor):
         self.transactions.stop()
         self.classic.stop()
         self.stop()
+
+    def _note_empty(self, name: str) -> None:
+        if self.replica.ready and self.has_parity():
+            self.classic.submit(NoteEmpty(name, self.wall_ms()))
 
     # Requests
 

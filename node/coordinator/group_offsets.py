@@ -58,6 +58,8 @@ class CommitGroupOffsets(msgspec.Struct, frozen=True, array_like=True, tag=1):
     commits: list[bytes]
     """One encoded CommitOffsets for each topic."""
     log_time_ms: int
+    supersedes: bool = False
+    """Whether the offsets replace those that open transactions have staged. Needs feature level 7."""
 
 
 class DeleteGroupOffsets(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -111,6 +113,8 @@ def apply_group_offsets(state: CoordinatorParts, payload: bytes) -> list[int] | 
     state.positions.check_capacity(*commits)
     for commit in commits:
         state.positions.store(commit)
+        if command.supersedes:
+            state.transactions.staged.supersede(commit, commit.log_time_ms)
     state.positions.expire(command.log_time_ms, lambda name: _is_in_use(state, name))
     return None
 

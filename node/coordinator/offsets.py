@@ -312,6 +312,12 @@ class OffsetStore:
                 kafka.annotations[key] = annotation
                 self._metadata_bytes += _size_bytes(annotation)
 
+    def restart_expiry(self, subscription: str) -> None:
+        """Note a use that `expire` may not have seen, because it runs only when some group commits."""
+        if subscription in self._kafka:
+            self._snapshot_views.before_change(subscription)
+            self._kafka[subscription].idle_since_ms = 0
+
     def expire(self, log_time_ms: int, in_use: Callable[[str], bool]) -> None:
         """Remove the offsets of Kafka groups that have been unused for RETENTION_MS.
 

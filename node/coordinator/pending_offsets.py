@@ -29,7 +29,7 @@ from cluster.transactions.commands import (
 from cluster.transactions.fences import Fences
 from cluster.transactions.serials import epoch_of, fences_epoch
 from cluster.transactions.table import Decision, ProducerEpoch, TransactionTable
-from node.coordinator.offsets import ANY_SEEK, CommitOffsets, OffsetStore, decode_command
+from node.coordinator.offsets import ANY_SEEK, CommitOffsets, OffsetStore, decode_command, encode_command
 from plait.wire.errors import LimitReached, Overloaded, ProducerFenced, TransactionAborted
 from replication.machine.interface import RestoreCallback, Steps, gather_steps
 
@@ -141,7 +141,32 @@ class StagedOffsets:
                 self._count -= _size(commit)
                 if command.committed and staged.epoch == command.epoch and self._is_current(commit):
                     self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
+                    if command.supersedes and commit.annotations:
+                        self.supersede(commit, commit.log_time_ms - 1)
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
+
+    def supersede(self, stored: CommitOffsets, until_ms: int) -> None:
+        """Unstage the offsets that Kafka producers staged by `until_ms` for the partitions of a stored commit.
+
+        In Kafka, the offset that was sent last wins, not the one whose transaction commits last.
+        """
+        partitions = {partition for partition, _ in stored.positions}
+
+        def is_affected(commit: CommitOffsets) -> bool:
+            is_same = commit.subscription == stored.subscription and commit.topic_id == stored.topic_id
+            return is_same and bool(commit.annotations) and commit.log_time_ms <= until_ms
+
+        for staged in self._open.values():
+            if not any(map(is_affected, staged.commits.values())):
+                continue
+            self._count -= sum(map(_size, staged.commits.values()))
+            before, staged.commits = staged.commits, {}
+            for encoded, commit in before.items():
+                if not is_affected(commit):
+                    staged.commits[encoded] = commit
+                elif (rest := _without(commit, partitions)).positions:
+                    staged.commits[encode_command(rest)] = rest
+            self._count += sum(map(_size, staged.commits.values()))
 
     def _is_current(self, commit: CommitOffsets) -> bool:
         """Return whether no later seek has invalidated the commit."""
@@ -268,6 +293,15 @@ class CoordinatedTransactions:
 
 def _snapshot(table: Steps[bytes], staged: Steps[list[Any]]) -> Steps[bytes]:
     return cbor2.dumps((yield from gather_steps([table, staged])))
+
+
+def _without(commit: CommitOffsets, partitions: set[int]) -> CommitOffsets:
+    kept = [at for at, (partition, _) in enumerate(commit.positions) if partition not in partitions]
+    return replace(
+        commit,
+        positions=tuple(commit.positions[at] for at in kept),
+        annotations=tuple(commit.annotations[at] for at in kept),
+    )
 
 
 def _size(commit: CommitOffsets) -> int:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import check_features
+from cluster.model.features import PARITY_FEATURE, check_features
 from cluster.model.names import feature_of_name
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.transaction_coordinator import SendMarker
@@ -103,6 +103,7 @@ class CoordinatorRegistry:
             self._partition_count,
             lambda *marker: self.send_marker(*marker),
             self._find_topic,
+            lambda: self._catalogue.features >= PARITY_FEATURE,
         )
 
     def _find_topic(self, key: str | int) -> Topic | None:

@@ -39,7 +39,9 @@ class CommitGroupOffsetsRpc(TypedRpc[None]):
     def execute(self, coordinator: Coordinator) -> Promise[None]:
         now_ms = coordinator.wall_ms()
         commits = encode_commits(self.group, self.offsets, now_ms)
-        command = CommitGroupOffsets(self.group, self.member, self.generation, self.instance_id, commits, now_ms)
+        command = CommitGroupOffsets(
+            self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_parity()
+        )
         return coordinator.replica.submit(encode_group_offsets(command))
 
 

@@ -169,5 +169,5 @@ class TransactionMarkerRpc(VoidRpc):
         if coordinator is None:
             post(replicas, group, Submit([Command.END_TRANSACTION, *marker], promise=promise), promise)
             return
-        command = SettleOffsets(*marker, coordinator.wall_ms())
+        command = SettleOffsets(*marker, coordinator.wall_ms(), coordinator.has_parity())
         coordinator.replica.submit(encode_transaction_command(command)).then(promise.complete_from)

@@ -5,7 +5,9 @@ from random import Random
 
 import pytest
 
+from cluster.consumer_groups.classic_commands import Join, Leave, MemberProfile, NoteEmpty, encode_classic_command
 from cluster.consumer_groups.heartbeats import Heartbeat, encode_heartbeat
+from cluster.transactions.commands import OpenOffsets, SettleOffsets, StageGroupOffsets, encode_transaction_command
 from node.coordinator import offsets
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.group_offsets import (
@@ -87,6 +89,53 @@ def test_only_unused_kafka_groups_expire():
     assert stored(state, "idle") == [row]
     state.apply_command(1, commit("busy", [row], 2 * DAY_MS + RETENTION_MS))
     assert state.positions.names() == ["busy", "mixed", "native", "with members"]
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_member_that_commits_nothing_delays_expiry(protocol):
+    state, row, emptied = new_state(), GroupOffset(1, 0, 5), []
+    state.on_emptied = emptied.append
+    state.apply_command(1, commit("weekly", [row]))
+    if protocol == "classic":
+        profile = MemberProfile(None, "", "", 9_000, 9_000, "consumer", [("range", b"")], ["t"])
+        visit = map(
+            encode_classic_command, (Join("weekly", "m", True, profile, 0), Leave("weekly", [("m", None)], 0))
+        )
+    else:
+        visit = map(encode_heartbeat, (Heartbeat("weekly", "m", 0, topics=[(1, 1)]), Heartbeat("weekly", "m", -1)))
+    for command in visit:
+        state.apply_command(1, command)
+    assert emptied == ["weekly"]
+    state.apply_command(1, encode_classic_command(NoteEmpty("weekly", RETENTION_MS)))
+    state = restored(state)
+    state.apply_command(1, commit("busy", [row], DAY_MS + RETENTION_MS))
+    assert stored(state, "weekly") == [row]
+    state.apply_command(1, commit("busy", [row], DAY_MS + 2 * RETENTION_MS))
+    assert stored(state, "weekly") == []
+
+
+@pytest.mark.parametrize(("supersedes", "expected"), [(True, [30, 21, 12]), (False, [10, 11, 12])])
+def test_the_offset_that_was_sent_last_wins_from_level_7(supersedes, expected):
+    def encoded(first, count, now_ms):
+        return encode_commits("g", [GroupOffset(1, number, first + number) for number in range(count)], now_ms)
+
+    commands = []
+    for producer, count in ((1, 3), (2, 2)):
+        commands += [
+            OpenOffsets(producer, 0, DAY_MS, producer),
+            StageGroupOffsets(producer, 0, "", tuple(encoded(10 * producer, count, producer)), -1, "", producer),
+        ]
+    commands += [SettleOffsets(producer, 0, True, DAY_MS, 4, supersedes) for producer in (2, 1)]
+    log = list(map(encode_transaction_command, commands))
+    log.insert(4, encode_group_offsets(CommitGroupOffsets("g", "", -1, None, encoded(30, 1, 3), 3, supersedes)))
+    state, replica = new_state(), new_state()
+    for command in log:
+        for each in (state, replica):
+            each.apply_command(1, command)
+        replica = restored(replica)
+        assert run_steps(replica.snapshot()) == run_steps(state.snapshot())
+        assert replica.transactions.staged._count == state.transactions.staged._count
+    assert [each.offset for each in stored(state, "g")] == expected
 
 
 def test_a_commit_over_the_metadata_limit_stores_nothing(monkeypatch):
