@@ -43,14 +43,14 @@ def install_peer() -> None:
     install.kafka()
 
 
-def start_peer(processes: Processes, *extra_settings: str) -> None:
+def start_peer(processes: Processes, *extra_settings: str, port: int = 9092, controller_port: int = 9093) -> None:
     settings = (
         "node.id=0",
         "process.roles=broker,controller",
-        f"listeners=PLAINTEXT://{ADDRESS},CONTROLLER://127.0.0.1:9093",
-        f"advertised.listeners=PLAINTEXT://{ADDRESS}",
+        f"listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}",
+        f"advertised.listeners=PLAINTEXT://127.0.0.1:{port}",
         "controller.listener.names=CONTROLLER",
-        "controller.quorum.voters=0@127.0.0.1:9093",
+        f"controller.quorum.voters=0@127.0.0.1:{controller_port}",
         f"log.dirs={processes.folder / 'data'}",
         "offsets.topic.replication.factor=1",
         "transaction.state.log.replication.factor=1",
@@ -64,7 +64,7 @@ def start_peer(processes: Processes, *extra_settings: str) -> None:
     java = ["java", "-Xmx1g", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{install.kafka()}/*"]
     install.run(*java, "kafka.tools.StorageTool", "format", "-t", brokers.KAFKA_CLUSTER_ID, "-c", file)
     processes.spawn(*java, "kafka.Kafka", file)
-    brokers.wait_for_ports(processes, [9092])
+    brokers.wait_for_ports(processes, [port])
 
 
 def start_plait(processes: Processes, *extra_flags: str) -> None:
