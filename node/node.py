@@ -20,6 +20,7 @@ from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, init
 from cluster.catalogue.topics import Topic
 from cluster.model.account_commands import AccountCommand, EnableAuthentication
 from cluster.model.commands import (
+    ActivateFeatures,
     Bootstrap,
     ChangeTopic,
     CompleteReassignment,
@@ -607,7 +608,7 @@ class Node:
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
             self._attachments.reconcile()
             self.replicas.coordinators.on_partitions_added()
-        if result is None or isinstance(result.command, ChangeClusterSettings):
+        if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
 

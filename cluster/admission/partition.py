@@ -269,6 +269,10 @@ class PartitionAdmission:
             return None
         return Refuse(reason, STORAGE_FULL_RETRY_MS if reason in STORAGE_REASONS else NODE_RETRY_MS)
 
+    def refuse_as_full(self, now_ns: int) -> Refuse:
+        """Count and return a refusal by a length limit that the caller checks."""
+        return self._refuse(now_ns, "backlog", 0, 0)
+
     # Limit checks
 
     def _blocked(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Reason | None:

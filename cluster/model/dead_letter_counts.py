@@ -19,6 +19,8 @@ COUNTS_BYTES_MAX = 16_384
 ROUTING_KEYS_MAX = 16
 """Maximum routing keys kept per entry."""
 NUMBER_MAX = 1 << 53
+AMQP_REASONS = {"overflow": "maxlen", "max-deliveries": "delivery_limit"}
+"""The reasons that RabbitMQ names differently."""
 
 
 class DeathCount(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -39,6 +41,19 @@ class DeathCount(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 _decode = msgspec.json.Decoder(list[DeathCount]).decode
+
+
+def first_and_last_deaths(counts: list[DeathCount]) -> dict[str, str]:
+    """Return RabbitMQ's `x-first-death-*` and `x-last-death-*` headers for a non-empty list of counts."""
+    headers = {}
+    for which, death in (
+        ("first", next((each for each in counts if each.first), counts[-1])),
+        ("last", counts[0]),
+    ):
+        headers[f"x-{which}-death-exchange"] = death.exchange
+        headers[f"x-{which}-death-queue"] = death.name or death.queue
+        headers[f"x-{which}-death-reason"] = AMQP_REASONS.get(death.reason, death.reason)
+    return headers
 
 
 def read_counts(headers: Headers) -> list[DeathCount]:

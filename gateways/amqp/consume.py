@@ -10,7 +10,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
-from plait.wire.queue_arguments import declared_arguments
+from plait.wire.queue_arguments import declared_arguments, is_quorum
 
 LIVE_PREFETCH_CLIENT = "py-amqp"
 """Celery's client. Celery raises the prefetch limit for each countdown task that it holds, and expects this to
@@ -26,8 +26,12 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
     found = await find_queue(channel, name)
     if found is None:
         raise channel.not_found("queue", name)
-    is_stream = found.kind == "topic"
-    consumer = StreamConsumer(channel, method, name, found) if is_stream else QueueConsumer(channel, method, name)
+    consumer: Consumer
+    if found.kind == "topic":
+        consumer = StreamConsumer(channel, method, name, found)
+    else:  # a quorum queue ignores the exclusive flag
+        exclusive = method.exclusive and not is_quorum(found.settings.get("attributes"))
+        consumer = QueueConsumer(channel, method, name, exclusive)
     if "x-consumer-timeout" not in method.arguments:
         consumer.timeout_ms = declared_arguments(found.settings).get("x-consumer-timeout") or consumer.timeout_ms
     return consumer

@@ -25,9 +25,9 @@ WRITE_BYTES = 64 * 1024
 
 
 class QueueConsumer(Consumer):
-    def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str) -> None:
+    def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str, exclusive: bool) -> None:
         super().__init__(channel, method, queue)
-        self._exclusive = method.exclusive
+        self._exclusive = exclusive
         self._has_own_timeout = CONSUMER_TIMEOUT in method.arguments
         self._priority = integer_argument(method.arguments, "x-priority", -(1 << 63), 0)
         self._attachment: Attachment | None = None

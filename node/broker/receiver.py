@@ -30,6 +30,7 @@ from node.routing.rpc_client import NS_PER_MS, RpcClient
 from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
+from plait.wire.queue_arguments import is_quorum
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Clock, Tasks
 
@@ -108,7 +109,8 @@ class Receiver:
                 check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
                 consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
                 topic, _ = self._consumers.find_source(name, subscription, consumer)
-                if isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer:
+                single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
+                if single and (not options.hold or is_quorum(topic.settings.attributes)):  # as for basic.get
                     raise single_active_error(topic.name)
             except PlaitError as error:
                 return rejected(error)

@@ -1,4 +1,4 @@
-"""Per-record delivery attributes: delay, TTL, priority and message group.
+"""Per-record delivery attributes: delay, TTL, priority, message group and body size.
 
 A subscription indexes a record's attributes from when it is stored until it is done. Records without attributes
 cost nothing here. Every replica keeps the index, so a new leader can serve immediately.
@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+from node.delivery.body_sizes import BodySizes
 from node.delivery.message_groups import MessageGroups
 from node.structures.deadline_index import DeadlineIndex
 from node.structures.incremental_free import Garbage
 from node.structures.ranges import Range
 from node.structures.run_map import FrozenRuns, RunMap, unpack_runs
-from plait.wire.delivery import PRIORITY_MAX
-from replication.machine.interface import STEP_ITEMS, Steps
+from plait.wire.queue_arguments import AMQP_PRIORITY_MAX
+from replication.machine.interface import STEP_ITEMS, Steps, gather_steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 GROUPED_RECORDS_MAX = 10_000
@@ -33,7 +34,7 @@ class RecordAttributes(NamedTuple):
     expires_at_ms: int = 0
     """The log time at which the records expire, or 0 for no TTL."""
     priority: int = 0
-    """From 0 to 9. Higher priorities are delivered first."""
+    """From 0 to 255; above 9 it needs PARITY_FEATURE. Higher priorities are delivered first."""
     group: str = ""
     """The message group, if any. A group's records are leased one at a time, in order."""
     dedup: str = ""
@@ -42,6 +43,8 @@ class RecordAttributes(NamedTuple):
     """The log time at which the deduplication id is forgotten."""
     message_id: str = ""
     """What the deduplication table reports to the publishers of duplicates. Needs ACCOUNTING_FEATURE."""
+    size_bytes: int = 0
+    """The body size of each record, if the queue limits the bytes of its ready messages. Needs PARITY_FEATURE."""
 
     @property
     def is_plain(self) -> bool:
@@ -56,14 +59,14 @@ class Ordering(NamedTuple):
     group: str
 
 
-UNGROUPED = tuple(Ordering(priority, "") for priority in range(PRIORITY_MAX + 1))
+UNGROUPED = tuple(Ordering(priority, "") for priority in range(AMQP_PRIORITY_MAX + 1))
 """Shared instances for ungrouped records, indexed by priority, to save memory."""
 
 
 class AttributeIndex:
     """The attributes of one subscription's unsettled records."""
 
-    __slots__ = ("_orderings", "expiry", "groups", "records", "schedule")
+    __slots__ = ("_orderings", "expiry", "groups", "records", "schedule", "sizes")
 
     def __init__(self) -> None:
         self._orderings: RunMap[Ordering] = RunMap()
@@ -72,16 +75,17 @@ class AttributeIndex:
         self.expiry = DeadlineIndex()
         """Expiry times of records with a TTL. Leased and locked records are suspended."""
         self.groups = MessageGroups()
+        self.sizes = BodySizes()
         self.records = 0
         """The number of records with a priority or a message group."""
 
     def __bool__(self) -> bool:
-        return bool(self.records or self.schedule.records or self.expiry.records)
+        return bool(self.records or self.schedule.records or self.expiry.records or self.sizes.records)
 
     @property
     def ranges(self) -> int:
         """An upper bound on the extra offset ranges that attributes add to the in-flight window."""
-        return 2 * (len(self._orderings) + len(self.schedule) + len(self.expiry))
+        return 2 * (len(self._orderings) + len(self.schedule) + len(self.expiry) + len(self.sizes.runs))
 
     @property
     def waiting(self) -> int:
@@ -96,12 +100,16 @@ class AttributeIndex:
             self._add(first, last, ordering)
         if attrs.expires_at_ms:
             self.expiry.add(first, last, attrs.expires_at_ms)
+        if attrs.size_bytes:
+            self.sizes.add(first, last, attrs.size_bytes)
 
     def remove(self, first: int, last: int) -> list[int]:
         """Forget settled records, and return the offsets that became the head of their message group."""
         heads: list[int] = []
         self.schedule.remove(first, last)
         self.expiry.remove_suspended(first, last)
+        if self.sizes.records:
+            self.sizes.remove(first, last)
         removed = self._orderings.within(first, last) if self.records else ()
         for low, high, ordering in removed:
             self.records -= high - low + 1
@@ -145,8 +153,8 @@ class AttributeIndex:
         return found
 
     def plain_from(self, first: int, last: int) -> int:
-        """Return the offset after the last record in first..last with a priority, group or TTL, else `first`."""
-        return max(first, self._orderings.none_from(last), self.expiry.none_from(last))
+        """Return the offset after the last in first..last with a priority, group, TTL or size, else `first`."""
+        return max(first, *(table.none_from(last) for table in (self._orderings, self.expiry, self.sizes.runs)))
 
     def subset(self, ranges: Iterable[Range], budget: int) -> AttributeIndex | None:
         """Copy the attributes of sorted, disjoint `ranges`, or return None if that costs more than `budget`.
@@ -167,13 +175,16 @@ class AttributeIndex:
             for low, high, when_ms in self.expiry.within(first, last):
                 subset.expiry.add(low, high, when_ms)
                 budget -= 1
+            for low, high, size_bytes in self.sizes.runs.within(first, last):
+                subset.sizes.add(low, high, size_bytes)
+                budget -= 1
             if budget < 0:
                 return None
         return subset
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""
-        tables = (self._orderings, self.schedule, self.expiry, self.groups)
+        tables = (self._orderings, self.schedule, self.expiry, self.groups, self.sizes.runs)
         return [garbage for table in tables for garbage in table.take_garbage()]
 
     def chunk_end(self, first: int, runs: int) -> int:
@@ -181,13 +192,14 @@ class AttributeIndex:
 
         It spans about `runs` stored ranges per attribute table and at most GROUPED_RECORDS_MAX grouped records.
         """
-        tables = (self._orderings, self.schedule, self.expiry)
+        tables = (self._orderings, self.schedule, self.expiry, self.sizes.runs)
         until = min(table.chunk_end(first, runs) for table in tables)
         return min(until, first + GROUPED_RECORDS_MAX) if len(self.groups) else until
 
     def changes(self, first: int, last: int) -> int:
         """Count how often the attributes change within first..last."""
-        return sum(table.changes(first, last) for table in (self._orderings, self.schedule, self.expiry))
+        tables = (self._orderings, self.schedule, self.expiry, self.sizes.runs)
+        return sum(table.changes(first, last) for table in tables)
 
     def _add(self, first: int, last: int, ordering: Ordering) -> None:
         self._orderings.assign(first, last, ordering)
@@ -200,17 +212,23 @@ class AttributeIndex:
         self.schedule.clear()
         self.expiry.clear()
         self.groups.clear()
+        self.sizes = BodySizes()
         self.records = 0
 
     def snapshot(self) -> Steps[list[Any]]:
         """Encode the index for a snapshot, yielding between chunks so the event loop is not blocked."""
-        return _snapshot(self._orderings.freeze(), self.schedule.snapshot(), self.expiry.snapshot())
+        sizes = [self.sizes.runs.freeze().packed(int)] if self.sizes.records else []  # older nodes expect none
+        return _snapshot(self._orderings.freeze(), [self.schedule.snapshot(), self.expiry.snapshot(), *sizes])
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Steps[AttributeIndex]:
         """Rebuild the index from a snapshot. The caller must suspend the expiry of leased and locked records."""
-        table, numbered, schedule, expiry = snapshot
+        table, numbered, schedule, expiry, *sizes = snapshot
         index = cls()
+        for number, run in enumerate(unpack_runs(sizes[0]) if sizes else ()):
+            index.sizes.add(*run)
+            if number % STEP_ITEMS == 0:
+                yield
         index.schedule = yield from DeadlineIndex.restored(schedule)
         index.expiry = yield from DeadlineIndex.restored(expiry)
         orderings: list[Ordering] = []
@@ -228,11 +246,11 @@ class AttributeIndex:
         return index
 
 
-def _snapshot(ordering: FrozenRuns[Ordering], schedule: Steps[bytes], expiry: Steps[bytes]) -> Steps[list[Any]]:
+def _snapshot(ordering: FrozenRuns[Ordering], others: list[Steps[bytes]]) -> Steps[list[Any]]:
     table = yield from ordering.values()
     numbers = {each: number for number, each in enumerate(table)}
     runs = yield from ordering.packed(numbers.__getitem__)
-    return [(yield from pack_rows(table)), runs, (yield from schedule), (yield from expiry)]
+    return [(yield from pack_rows(table)), runs, *(yield from gather_steps(others))]
 
 
 def _ordering_runs(numbered: bytes, orderings: list[Ordering]) -> Iterator[tuple[int, int, Ordering]]:

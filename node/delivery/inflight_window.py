@@ -51,12 +51,14 @@ class InflightWindow:
         "_deadlines",
         "_free_from",
         "attributes",
+        "cancelled",
         "counts",
         "end",
         "filtered_until",
         "leases",
         "lost_several",
         "ready",
+        "ready_bytes",
         "reserved",
         "states",
         "suspects",
@@ -71,6 +73,8 @@ class InflightWindow:
         """Consumers that lost one of several leased records and still hold others. The last record they lose must
         not be blamed as if it had been held alone. Replicated in the partition's snapshot.
         """
+        self.cancelled: set[str] = set()
+        """Consumers that were cancelled and still hold records. Replicated in the partition's snapshot."""
         self.attributes = AttributeIndex()
         self.states: RunMap[RecordState] = RunMap()
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
@@ -79,6 +83,7 @@ class InflightWindow:
 
     def _reset_indexes(self) -> None:
         self.counts = [0] * KINDS  # record count by state kind
+        self.ready_bytes = 0  # body bytes of the RETURNED records that have a size
         self.suspects = 0  # suspected poison messages, in any state
         self.leases = LeaseIndex()
         self._free_from = 0  # search hint: no record below this offset is returned or delayed
@@ -97,6 +102,7 @@ class InflightWindow:
             for low, high in self._rebuild_chunks(first, last):
                 if state.kind == RETURNED:
                     self.make_ready(low, high)
+                    self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
                 if state.kind not in FREE:  # expiry is suspended until the record is requeued
                     self.attributes.expiry.suspend(low, high)
                 elif low == first:
@@ -406,12 +412,16 @@ class InflightWindow:
             self.leases.settle(state.lease_id, last - first + 1)
             if self.lost_several and not self.leases.records(state.consumer):
                 self.lost_several.discard(state.consumer)
+            if self.cancelled and not self.leases.records(state.consumer):
+                self.cancelled.discard(state.consumer)
             if self.attributes.records:
                 self._unlock_groups(first, last)
         elif state.kind == RETURNED:
             if not self.attributes:
                 self.ready.remove(first, last)
                 return
+            if self.attributes.sizes.records:
+                self.ready_bytes -= self.attributes.sizes.bytes_within(first, last)
             for low, high, priority in self.attributes.priority_runs(first, last):
                 self.ready.remove_at_priority(priority, low, high)
 
@@ -427,6 +437,8 @@ class InflightWindow:
                 self.attributes.expiry.resume(first, last)
         if state.kind == RETURNED:
             self.make_ready(first, last)
+            if self.attributes.sizes.records:
+                self.ready_bytes += self.attributes.sizes.bytes_within(first, last)
         else:
             self._add_deadline(first, state.until_ms)
             if state.kind == LEASED and self.attributes.records:
@@ -447,6 +459,8 @@ class InflightWindow:
         self._free_from = min(self._free_from, first)
         self.states.assign(first, last, UNDELIVERED)
         self.ready.add(first, last, priority)
+        if self.attributes.sizes.records:
+            self.ready_bytes += self.attributes.sizes.bytes_within(first, last)
         self._exclude_reserved(first, last)
 
     def finish(self, first: int, last: int) -> None:
@@ -503,6 +517,7 @@ class InflightWindow:
         self.states.fill(runs)
         run_steps(self.rebuild_indexes())
         self.lost_several.intersection_update(self.leases.consumers())
+        self.cancelled.intersection_update(self.leases.consumers())
 
     def reset(self, offset: int) -> None:
         """Empty the window and move its end to `offset`."""
@@ -510,4 +525,5 @@ class InflightWindow:
         self.states.clear()
         self.attributes.clear()
         self.lost_several.clear()
+        self.cancelled.clear()
         self._reset_indexes()

@@ -39,6 +39,10 @@ def is_connection(owner: str) -> bool:
     return owner[:1].isdigit()
 
 
+def is_node_owner(owner: str) -> bool:
+    return owner.startswith(_NODE)
+
+
 def connection_of(owner: str) -> tuple[int, ...]:
     """Return (node, incarnation, number) for a connection owner, the first two for a node owner, or else ()."""
     if owner.startswith(_NODE):

@@ -1,8 +1,10 @@
-"""Overflow policies of a full queue: drop or dead-letter its oldest unleased records."""
+"""Overflow policies of a full queue: drop or dead-letter unleased records."""
 
 from __future__ import annotations
 
-from node.delivery.record_state import DELAYED, OVERFLOW, UNDELIVERED
+from collections.abc import Iterable, Sequence
+
+from node.delivery.record_state import DELAYED, OVERFLOW, RETURNED, UNDELIVERED
 from node.delivery.subscription import SharedSubscription
 
 EVICT_RUNS_MAX = 100
@@ -30,6 +32,24 @@ def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int,
             first, window.end = max(first, window.end), last + 1
             shared.dead_letter(first, last, UNDELIVERED, OVERFLOW)
     return sum(last - first + 1 for first, last in chosen)
+
+
+def evict(
+    shared: SharedSubscription, log_time_ms: int, ranges: Iterable[Sequence[int]], dead_letters: bool
+) -> int:
+    """Drop or dead-letter the records in `ranges` that are still ready, and return the number dropped."""
+    window, dropped = shared.window, 0
+    for first, last in ranges:
+        if last >= window.end:
+            window.fill_to(last + 1)
+            window.end = last + 1
+        for low, high, state in window.states.within(first, last):
+            if state.kind == RETURNED and dead_letters:
+                window.leave(low, high, state)
+                shared.dead_letter(low, high, state, OVERFLOW)
+            elif state.kind == RETURNED:
+                dropped += shared.drop(log_time_ms, high, low)
+    return dropped
 
 
 def count_evictable(shared: SharedSubscription, limit: int, before: int) -> int:

@@ -74,6 +74,12 @@ class ReadyQueue:
             return taken
         return self.default_level.take(limit, ranges_max)
 
+    def take_oldest(self) -> list[Range]:
+        """Remove and return the lowest offset, whatever its priority. The queue must not be empty."""
+        offset, priority = min((next(iter(level))[0], priority) for priority, level in self.levels() if level)
+        self.remove_at_priority(priority, offset, offset)
+        return [(offset, offset)]
+
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The queue is unusable afterwards."""
         return [

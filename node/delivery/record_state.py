@@ -70,6 +70,8 @@ class Blame(IntEnum):
     """Like SOLE, for a consumer of several partitions: only a suspected poison message counts."""
     KEEP = 4
     """The consumer was cancelled and keeps the leases of the records that it has seen. The others do not count."""
+    CANCELLED = 5
+    """Like KEEP, and a single active consumer no longer waits for those records. Needs PARITY_FEATURE."""
 
 
 class Loss(NamedTuple):

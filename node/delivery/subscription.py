@@ -125,6 +125,12 @@ class SharedSubscription:
         """For a topic: the compaction gaps that a lease must skip. Only the leader's lease selector reads them."""
         self.on_timeout: Callable[[str], None] | None = None
         """The leader's callback, called with the consumer whose lease timed out."""
+        self.has_requeued = False
+        """Set when a delivered record is requeued, and cleared by the leader's length limiter. Not replicated."""
+        self.evicting = 0
+        """How many of the leader's reserved records it is evicting instead of leasing. Not replicated."""
+        self.selected: int | None = None
+        """For a quorum queue, whose priorities take turns: the records selected so far. Not replicated."""
 
     # Storing and leasing
 
@@ -133,7 +139,7 @@ class SharedSubscription:
         window = self.window
         first, last = attrs.first, attrs.last
         delayed = attrs.deliver_at_ms > log_time_ms
-        if delayed or attrs.priority or attrs.group or attrs.expires_at_ms:
+        if delayed or attrs.priority or attrs.group or attrs.expires_at_ms or attrs.size_bytes:
             window.fill_to(first)
             window.end = last + 1
             window.attributes.add(attrs)
@@ -377,12 +383,14 @@ class SharedSubscription:
         """Requeue about `budget` offset ranges leased to a consumer, oldest first. Return the budget used."""
         window = self.window
         spent = 0
-        if loss.blame == Blame.KEEP:
+        if loss.blame in (Blame.KEEP, Blame.CANCELLED):
             for lease_id, first, last, _ in self.held_by(consumer, loss.seen_lease_id, loss.seen_offset):
                 if spent < budget:
                     last, cost = window.chunk(first, last, budget - spent)
                     self.return_(log_time_ms, [(lease_id, first, last)], count_delivery=False)
                     spent += cost
+            if loss.blame == Blame.CANCELLED and spent < budget and self.leased_by(consumer):
+                window.cancelled.add(consumer)
             return spent
         for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
@@ -508,6 +516,7 @@ class SharedSubscription:
         ):
             self._dead_letter_or_discard(first, last, state, DELIVERIES)
             return
+        self.has_requeued |= count_delivery
         self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
 
     def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:

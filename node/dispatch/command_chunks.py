@@ -119,7 +119,12 @@ def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
 
 def _cost_of(command: list[Any], costs: Costs) -> int:
     match command:
-        case [Command.LEASE | Command.MAKE_DURABLE, subscription, _, _, ranges, *_]:
+        case [Command.LEASE | Command.MAKE_DURABLE, subscription, _, _, ranges, *_] | [
+            Command.EVICT,
+            subscription,
+            ranges,
+            _,
+        ]:
             return max(1, sum([costs(subscription, first, last) for first, last in ranges]))
         case [Command.ACK_IN_TRANSACTION, _, _, subscription, items]:
             # Never split, because it must be atomic.

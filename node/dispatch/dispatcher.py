@@ -13,6 +13,7 @@ from typing import Any
 
 import structlog
 
+from node.delivery.lease_owners import is_node_owner
 from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX, Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant, LeasedRun
@@ -53,17 +54,20 @@ class _ConsumerPool:
     """When the last pull request ended."""
 
     def active(self) -> list[Consumer]:
-        """Return the single active consumer as a one-element list.
+        """Return the single active consumer, and any requests of AMQP's basic.get.
 
-        The list is empty while other consumers still hold records, since requeuing those would break the order.
+        None is active while another consumer still holds records, since requeuing those would break the order.
+        As in RabbitMQ, this excludes cancelled AMQP consumers, which may keep their records for a long time.
         """
-        candidates = [consumer for consumer in self.consumers.values() if consumer.prefetch]
+        gets = [consumer for name, consumer in self.consumers.items() if is_node_owner(name)]
+        candidates = [each for name, each in self.consumers.items() if each.prefetch and not is_node_owner(name)]
         first = min(candidates, key=lambda consumer: consumer.rank, default=None)
-        if first is None or self.selector.reserved_count != first.reserved:
-            return []
-        if any(name != first.consumer_id for name in self.shared.consumers()):
-            return []
-        return [] if self.shared.others_have_uncommitted_acks(first.consumer_id) else [first]
+        if first is None or self.selector.reserved_count != sum(each.reserved for each in (first, *gets)):
+            return gets
+        holders = (name for name in self.shared.consumers() if name not in self.shared.window.cancelled)
+        if any(name != first.consumer_id and not is_node_owner(name) for name in holders):
+            return gets
+        return gets if self.shared.others_have_uncommitted_acks(first.consumer_id) else [first, *gets]
 
 
 @dataclass(slots=True)
@@ -315,6 +319,15 @@ class Dispatcher:
             return False
         consumers = pool.active() if single else pool.consumers.values()
         return all(each.paused or each.throttled or self._credit(pool, each) <= 0 for each in consumers)
+
+    def amqp_credit(self, subscription: str, *, single: bool) -> int:
+        """Return how many more records a subscription's AMQP consumers can take now."""
+        pool = self._pools.get(subscription)
+        if pool is None:
+            return 0
+        consumers = pool.active() if single else pool.consumers.values()
+        taking = (each for each in consumers if each.holds and not (each.paused or each.throttled))
+        return sum(max(0, self._credit(pool, each)) for each in taking)
 
     def _choose_in_pool(
         self,

@@ -14,6 +14,9 @@ from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, normalize
 
+TURN_RECORDS = 3
+"""In a quorum queue, one record in this many is the oldest, so that high priorities cannot starve the rest."""
+
 
 class LeaseSelector:
     """Picks the records of one subscription to lease next, and reserves them so that none is picked twice."""
@@ -26,7 +29,8 @@ class LeaseSelector:
 
     @property
     def reserved_count(self) -> int:
-        return self._shared.window.reserved.count
+        """The number of records that are reserved for consumers."""
+        return self._shared.window.reserved.count - self._shared.evicting
 
     def reset(self) -> None:
         """Release all reservations, because leadership changed and pending proposals will not report back."""
@@ -51,6 +55,10 @@ class LeaseSelector:
         shared = self._shared
         next_offset = min(next_offset, shared.window.filtered_until)
         plain = shared.window.ready.has_default_priority_only
+        if not plain and shared.selected is not None and shared.window.ready.default_level:
+            limit = min(limit, TURN_RECORDS - 1 - shared.selected % TURN_RECORDS)
+            if not limit:
+                return self._reserve(shared.window.ready.take_oldest(), ranges_max)
         chosen = shared.window.ready.take(limit, ranges_max)
         if not plain:
             return self._reserve(chosen, ranges_max)
@@ -85,6 +93,8 @@ class LeaseSelector:
         chosen = self._within_budget(chosen, budget)
         for first, last in chosen:
             self._shared.window.reserved.add(first, last)
+            if self._shared.selected is not None:
+                self._shared.selected += last - first + 1
         return chosen
 
     def release(self, ranges: Iterable[Range], *, all_leased: bool = False) -> None:

@@ -21,6 +21,7 @@ from node.delivery.record_state import (
 )
 from node.delivery.subscription import SharedSubscription
 from plait.wire.batch import Record, RecordRun
+from plait.wire.delivery import PRIORITY_MAX
 
 PAGE_BYTES = 1 << 20
 """Message bytes at which a page is full. The last message may exceed the limit."""
@@ -54,7 +55,11 @@ KINDS_BY_STATE_NAME = {
 _STATE_NAMES = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_PENDING: "dead-letter"}
 
 Cursor = tuple[int, int]
-"""The (priority, offset) at which a scan resumes. The priority is ignored in offset order."""
+"""The (priority, offset) at which a scan resumes. The priority is ignored in offset order.
+
+Clients start at PRIORITY_MAX, which therefore includes the higher AMQP priorities. To resume among those, or after
+them, the cursor has the priority plus one.
+"""
 
 
 class PeekQuery(NamedTuple):
@@ -159,8 +164,10 @@ def by_offset(
 def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) -> StateSpan | None:
     """Return the next ready records in delivery order, or None at the end."""
     priority, offset = cursor
+    shifts = priority > PRIORITY_MAX or next(shared.window.ready.levels())[0] > PRIORITY_MAX
     for level, ready in shared.window.ready.levels():
-        if level <= priority:
+        level += shifts and level >= PRIORITY_MAX
+        if level <= priority or priority == PRIORITY_MAX:
             found = next(ready.ranges_from(offset if level == priority else 0), None)
             if found is not None:
                 first, last, state = next(shared.window.runs_from(found[0]))

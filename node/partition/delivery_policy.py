@@ -1,4 +1,4 @@
-"""Applies a queue's delivery settings: pause, rate limit, single active consumer and soft leases.
+"""Applies a queue's delivery settings: pause, rate limit, single active consumer, soft leases and eviction.
 
 The policy decides how many records may be leased; the dispatcher decides which consumer gets them. The token
 bucket is not replicated, so a new leader starts with a full one.
@@ -17,7 +17,8 @@ from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.soft_leases import SoftLease
 from node.partition.publish import PublishHandler
 from node.records.entries import Command
-from node.state.machine import PartitionState
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.wire.queue_arguments import is_quorum
 from replication.runtime.environment import Clock
 
 
@@ -32,6 +33,7 @@ class DeliveryPolicy:
         self.soft = False
         """Whether to keep leases only in the leader's memory where possible, instead of replicating them."""
         self._bucket: TokenBucket | None = None
+        self._offered_next = 0  # the records from this offset on have not been offered to consumers yet
         self.next_ns: int | None = None
         """When the rate limit allows the next lease; None if it is not blocking delivery."""
         self.apply_settings(settings)
@@ -40,6 +42,7 @@ class DeliveryPolicy:
         queue = settings if isinstance(settings, QueueSettings) else QueueSettings()
         self.paused, self.single = queue.paused, queue.single_active_consumer
         self.soft = queue.leases == "soft"
+        self._is_quorum = is_quorum(queue.attributes)
         self.next_ns = None
         rate = queue.max_deliver_records_per_s
         if rate != (self._bucket.rate_per_s if self._bucket is not None else None):
@@ -59,7 +62,30 @@ class DeliveryPolicy:
     def grant(
         self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
     ) -> tuple[list[QueuedCommand], list[SoftLease]]:
-        """Assign records to consumers. Return (lease commands to replicate, leases to keep only in memory)."""
+        """Assign records to consumers, and evict those that exceed the length limit.
+
+        Return (commands to replicate, leases to keep only in memory).
+        """
+        if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
+            state.shared[QUEUE_SUBSCRIPTION].selected = 0
+        length = publishes.length
+        if length.limit is None:
+            return self._lease(dispatcher, publishes, state, settings)
+        commands = length.evict_requeued(min(max(self._offered_next, state.next_offset), publishes.leasable_next))
+        leases, soft = self._lease(dispatcher, publishes, state, settings)
+        self._offered_next = publishes.leasable_next
+        if (leases or soft) and length.credit():  # the consumers take more in the next turn
+            return commands + leases, soft
+        return commands + leases + length.evict(publishes.leasable_next), soft
+
+    def amqp_credit(self, dispatcher: Dispatcher) -> int:
+        """Return how many more records the queue's AMQP consumers can be given now."""
+        credit = dispatcher.amqp_credit(QUEUE_SUBSCRIPTION, single=self.single)
+        return credit and min(credit, self.allowance())
+
+    def _lease(
+        self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
+    ) -> tuple[list[QueuedCommand], list[SoftLease]]:
         dispatcher.now_ms, dispatcher.retry_ms = publishes.log_time_ms, None
         if not dispatcher or not (allowance := self.allowance()):
             return [], []

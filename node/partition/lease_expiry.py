@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE
 from node.delivery.lease_owners import connection_of, is_connection
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
@@ -104,6 +104,8 @@ class LeaseExpiry:
             return command
         if loss.blame == Blame.SOLE and self._partition_count() > 1:
             loss = loss._replace(blame=Blame.SOLE_SUSPECT)
+        if loss.blame == Blame.KEEP and self._context.features() >= PARITY_FEATURE:
+            loss = loss._replace(blame=Blame.CANCELLED)
         return [*command, list(loss)]
 
     def _on_due_result(self, _: Any) -> None:

@@ -24,6 +24,9 @@ def owners_without_deadline(state: PartitionState) -> list[str]:
             for _, _, run in shared.window.runs_of_lease(leases.by_id[leases.lease_ids(owner, 1)[0]], 1):
                 if run.until_ms - run.leased_ms >= NO_DEADLINE_MS:
                     found.append(owner)
+    exclusive = state.usage.exclusive  # it would keep other consumers out for as long
+    if exclusive and not any(shared.leased_by(exclusive) for shared in state.shared.values()):
+        found.append(exclusive)
     return found
 
 

@@ -24,6 +24,7 @@ from cluster.model.features import (
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
+from node.partition.length_limit import LengthLimiter
 from node.partition.stream_ids import AppendRequest, IdAssigner
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
@@ -110,6 +111,8 @@ class Publish:
     """A validation error to reject the publish with, unless it is a retry of an accepted batch."""
     options: Sequence[OptionRun] = ()
     """The records' delivery options combined with the queue's settings."""
+    sizes: Sequence[int] = ()
+    """The records' body sizes, if the queue limits the bytes of its ready messages."""
     appends: AppendRequest | None = None
     """The stream appends that the batch holds. Those that get no ID are removed from it before it is proposed."""
 
@@ -146,8 +149,9 @@ class PublishHandler:
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
         self._by_forward_id: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
+        self.length = LengthLimiter(state)
         self.proposed_next = state.next_offset  # the offset after the last proposed record
-        self._unleasable: deque[int] = deque()  # base offsets of batches that cannot be leased until applied
+        self._unleasable: deque[int] = deque()  # by batch, the first offset that cannot be leased until applied
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.stream_ids = IdAssigner(state)
         self.appends: dict[tuple[int, int], Promise[list[int]]] = {}
@@ -270,7 +274,7 @@ class PublishHandler:
         """Discard `proposals` and roll back the offsets and sequence numbers assigned to them."""
         for _, publish in reversed(self.proposals):
             self.proposed_next -= publish.header.count
-            if self._unleasable and self._unleasable[-1] == self.proposed_next:
+            if self._unleasable and self._unleasable[-1] >= self.proposed_next:
                 self._unleasable.pop()
             if publish.header.producer_id >= 0:
                 self._producers.withdraw()
@@ -365,6 +369,9 @@ class PublishHandler:
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return
+        if self.length.limit is not None and (error := self._check_length(publish, now_ns)) is not None:
+            self.on_failed(publish, error, now_ns)
+            return
         if publish.appends is not None:
             self._propose_appends(publish, publish.appends, now_ns)
             return
@@ -382,6 +389,16 @@ class PublishHandler:
             self._propose(publish, stamp.encode())
         else:
             self._propose(publish)
+
+    def _check_length(self, publish: Publish, now_ns: int) -> PlaitError | None:
+        """Set `publish.sizes`. Return an error if the queue's length limit rejects the batch."""
+        try:
+            publish.sizes = self.length.measure(publish.batch, publish.header)
+        except PlaitError as error:
+            return error
+        if self.length.rejects(publish.header, publish.sizes, self.proposed_next):
+            return self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
+        return None
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
@@ -427,6 +444,8 @@ class PublishHandler:
             batch = with_max_timestamp(batch, self.log_time_ms, append_time=True)
         parts = assigned(batch, self.proposed_next, self.term)
         attributes = self._attributes(publish)
+        if publish.sizes:
+            attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
         payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp)
         if publish.origin != NO_FORWARD_ID:
             self._by_forward_id[publish.origin] = publish
@@ -448,12 +467,15 @@ class PublishHandler:
 
         Incoming dead letters are exempt, or two queues that dead-letter to each other would deadlock.
         """
-        if not self._admission.limits_backlog or publish.header.producer_id >= OUTBOX_PRODUCERS:
+        if publish.header.producer_id >= OUTBOX_PRODUCERS:
             return None
-        limits, records = self._admission.limits, self._state.outbox.records
+        records_max, bytes_max = self._admission.limits.backlog_records, self._admission.limits.backlog_bytes
+        if (length := self.length.limit) is not None:
+            records_max, bytes_max = records_max or length.records, bytes_max or length.size_bytes
+        records = self._state.outbox.records
         size_bytes = records * self._state.mean_record_bytes()
-        if (limits.backlog_records is None or records < max(limits.backlog_records, OUTBOX_RECORDS_MIN)) and (
-            limits.backlog_bytes is None or size_bytes < max(limits.backlog_bytes, OUTBOX_BYTES_MIN)
+        if (records_max is None or records < max(records_max, OUTBOX_RECORDS_MIN)) and (
+            bytes_max is None or size_bytes < max(bytes_max, OUTBOX_BYTES_MIN)
         ):
             return None
         return Overloaded(
@@ -499,12 +521,24 @@ class PublishHandler:
             self._unleasable.append(self.proposed_next)
         if not publish.options or self.settings is None:
             return ()
-        attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings))
+        attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features()))
         if self.features() < ACCOUNTING_FEATURE:
             attributes = [each._replace(message_id="") for each in attributes]
         if any(not each.is_plain for each in attributes) and not publish.header.is_transactional:
-            self._unleasable.append(self.proposed_next)
+            direct = self._deliverable_at_once(attributes)
+            if direct < publish.header.count:
+                self._unleasable.append(self.proposed_next + direct)
         return attributes
+
+    def _deliverable_at_once(self, attributes: Sequence[RecordAttributes]) -> int:
+        """Return how many new records idle AMQP consumers get in the order of arrival, as in RabbitMQ.
+
+        Waiting for the commit to order them by priority would let a short TTL pass.
+        """
+        if any(each.deliver_at_ms or each.group or each.dedup for each in attributes):
+            return 0
+        credit = self.length.credit()
+        return credit and max(0, credit - self.length.ready_records(self.proposed_next))
 
     def _mark_leasable(self, publish: Publish) -> None:
         """Allow leasing a batch that had to commit first, because it is transactional or has delivery options."""

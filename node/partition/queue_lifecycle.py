@@ -16,7 +16,7 @@ import structlog
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
-from node.delivery.lease_owners import is_connection
+from node.delivery.lease_owners import is_connection, is_node_owner
 from node.dispatch.consumer import Consumer
 from node.partition.context import PartitionContext
 from node.records.entries import Command
@@ -123,10 +123,12 @@ class QueueLifecycle:
         self.expect(consumer)
         return [Command.ATTACH, name, exclusive]
 
-    def refusal(self) -> PlaitError | None:
+    def refusal(self, owner: str = "") -> PlaitError | None:
         """Return the error for a receive request if the queue has expired or has an exclusive consumer."""
         if self._state.usage.expired:
             return self._refusal(QUEUE_EXPIRED)
+        if is_node_owner(owner):  # AMQP's basic.get ignores an exclusive consumer
+            return None
         if self._state.usage.exclusive or any(each.options.exclusive for each in self._attaching.values()):
             return self._refusal(HAS_EXCLUSIVE)
         return None

@@ -12,7 +12,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from node.delivery.record_state import UNDELIVERED, Blame, Loss
+from node.delivery.lease_owners import is_node_owner
+from node.delivery.record_state import DEAD_LETTER_PENDING, UNDELIVERED, Blame, Loss
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, LeasedRun
 from node.dispatch.dispatcher import Dispatcher
@@ -142,7 +143,7 @@ class ReceiveHandler:
             self._releasing[owner].then(partial(self._after_release, request, now_ms))
             return
         ended = request.promise.abandoned or request.attempt < self._attempts.get(owner, 0)
-        error = _ended_error() if ended else self._lifecycle.refusal()
+        error = _ended_error() if ended else self._lifecycle.refusal(owner)
         if error is not None or shared is None:
             missing = f"the partition has no shared subscription {request.subscription!r} yet; try again"
             request.promise.reject(error or Unavailable(missing))
@@ -171,7 +172,7 @@ class ReceiveHandler:
         for owner, waiting in list(self._waiting.items()):
             if waiting.request.promise.abandoned:
                 self._abort(owner, _ended_error())
-            elif self._policy.single:
+            elif self._policy.single and not is_node_owner(owner):
                 self._abort(owner, single_active_error("the queue"))
             else:
                 waiting.consumer.prefetch = 0 if _has_records(waiting) else waiting.request.max_records
@@ -248,7 +249,9 @@ class ReceiveHandler:
         self._remove(waiting)
         if waiting.surplus:
             self._release(request.owner, [Command.RELEASE, request.subscription, waiting.surplus])
-        ready = waiting.shared.backlog_records(self._state.next_offset) - waiting.shared.window.leased_count
+        shared = waiting.shared
+        leaving = shared.window.counts[DEAD_LETTER_PENDING] + shared.evicting
+        ready = max(0, shared.backlog_records(self._state.next_offset) - shared.window.leased_count - leaving)
         request.promise.resolve(ReceiveResult(waiting.runs, available, ready, waiting.times))
 
     def _abort(self, owner: str, error: PlaitError) -> None:

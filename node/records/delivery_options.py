@@ -11,13 +11,14 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from cluster.model.features import FEATURES, PARITY_FEATURE
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.batch import BatchHeader, as_bytes, decompress_body, header_runs, read_headers
 from plait.wire.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
 from plait.wire.errors import BadRequest
-from plait.wire.queue_arguments import AMQP_PRIORITY, priority_level
+from plait.wire.queue_arguments import AMQP_PRIORITY, priority_level, scaled_priority_level
 from replication.runtime.environment import Buffer
 
 
@@ -111,11 +112,14 @@ def _read(headers: bytes, index: int) -> tuple[Delivery, int, str]:
 
 
 def resolve_attributes(
-    option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
+    option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings, features: int = FEATURES
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
+    level_of = priority_level if features >= PARITY_FEATURE else scaled_priority_level
     for first, last, delivery, amqp_priority, message_id in option_runs:
-        priority = priority_level(amqp_priority, settings.attributes) if amqp_priority else delivery.priority
+        priority = min(delivery.priority, settings.max_priority)
+        if amqp_priority:
+            priority = level_of(amqp_priority, settings.max_priority, settings.attributes)
         delay_ms = delivery.delay_ms
         if delay_ms is None:
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms
@@ -127,7 +131,7 @@ def resolve_attributes(
             last,
             deliver_at_ms if deliver_at_ms > log_time_ms else 0,
             expires_at_ms or 0,
-            min(priority, settings.max_priority),
+            priority,
             delivery.group,
             delivery.dedup,
             log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,

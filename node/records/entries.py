@@ -90,6 +90,8 @@ class Command(IntEnum):
     """(node, incarnation): requeue records leased through the node's earlier incarnations."""
     DEAD_LETTER = 11
     """Like DROP, but put the records into the dead-letter outbox."""
+    EVICT = 15
+    """(subscription, ranges, dead letters): drop or dead-letter the ready records in the ranges, in this order."""
     DEAD_LETTERED = 12
     """(subscription, first, last): confirm that the head of the outbox reached the dead-letter queue."""
     COUNT_DISCARDS = 270
@@ -240,6 +242,7 @@ COMMANDS_SINCE: dict[int, int] = {
     **dict.fromkeys(range(Command.STREAM_DELETE, Command.STREAM_SET_ID + 1), ACCOUNTING_FEATURE),
     Command.EXPIRE_IF_EMPTY: ACCOUNTING_FEATURE,
     Command.STREAM_GROUP: ACCOUNTING_FEATURE,
+    Command.EVICT: PARITY_FEATURE,
     Command.REJECT: ATTRIBUTES_FEATURE,
     Command.ACK_DELIVERED: ACCOUNTING_FEATURE,
     Command.RELEASE: ACCOUNTING_FEATURE,
@@ -304,9 +307,14 @@ def encode_batch(
         return b"".join((head, _LENGTH.pack(len(stamp)), stamp, *batch_parts))
     if not attributes:
         return b"".join((_ENVELOPE.pack(VERSION, 0, log_time_ms, *forward_id), *batch_parts))
-    encoded = cbor2.dumps([list(attrs if attrs.message_id else attrs[:-1]) for attrs in attributes])
+    encoded = cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
     head = _ENVELOPE.pack(VERSION_ATTRIBUTES, HAS_ATTRIBUTES, log_time_ms, *forward_id)
     return b"".join((head, _LENGTH.pack(len(encoded)), encoded, *batch_parts))
+
+
+def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
+    """Omit the last fields, which older nodes do not know, if they are not set."""
+    return attrs if attrs.size_bytes else attrs[:-1] if attrs.message_id else attrs[:-2]
 
 
 def read_envelope(payload: Buffer) -> Envelope:

@@ -2,7 +2,8 @@
 
 After a leader change or a broken link, a proxy finds the new leader and attaches again with the same consumer id
 and its last delivery. Leases are replicated under that id, so the client sees only a delay. The consumer is
-cancelled if the queue is deleted or has no leader for REATTACH_MS.
+cancelled if the queue is deleted or has no leader for REATTACH_MS. An AMQP consumer waits for as long as it takes,
+as on a quorum queue, because few AMQP programs consume again after a cancel.
 """
 
 from __future__ import annotations
@@ -182,7 +183,7 @@ class ConsumerProxy:
 
     async def _reattach(self) -> None:
         try:
-            await self._attach_to_leader(REATTACH_MS)
+            await self._attach_to_leader(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
         except PlaitError as error:
             if not self.closed:
                 self._on_cancelled(error)

@@ -51,7 +51,7 @@ def _count(partition: Partition) -> QueueCounts:
         return QueueCounts(state.next_offset - state.start_offset, 0, False)
     window = state.shared[QUEUE_SUBSCRIPTION].window
     leased = window.leased_count + dispatcher.soft.records(QUEUE_SUBSCRIPTION)
-    ready = max(0, state.backlog_records() - leased)
+    ready = max(0, state.backlog_records() - leased - state.shared[QUEUE_SUBSCRIPTION].evicting)
     consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
     delayed = min(ready, window.counts[DELAYED])
     return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, delayed, state.outbox.records)

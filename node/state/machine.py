@@ -214,6 +214,11 @@ class PartitionState:
     def _parts(self) -> dict[str, Any]:
         """Return the optional sections of a snapshot, by name. `_snapshot` omits the empty ones."""
         parts: dict[str, Any] = {
+            "cancelled": {
+                name: sorted(each.window.cancelled)
+                for name, each in sorted(self.shared.items())
+                if each.window.cancelled
+            },
             "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
             "heeded": self.barrier_version,
@@ -281,6 +286,7 @@ class PartitionState:
             state.shared[name] = yield from restore_subscription(held, until)
             state.shared[name].history.since_ms = log_time_ms
             state.shared[name].window.lost_several = set(parts.get("lost_several", {}).get(name, ()))
+            state.shared[name].window.cancelled = set(parts.get("cancelled", {}).get(name, ()))
         state.topic_subscriptions = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup)
         yield from state.transactions.restore(parts.get("transactions", []))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.fields import I31_MAX, NAME, U31, U63, Layout, choice, integer
+from plait.wire.queue_arguments import AMQP_PRIORITY_MAX
 from plait.wire.requests import Request, request
 
 PEEK = 50
@@ -37,7 +37,7 @@ class Peek(Request):
     order: str
     """Either "offset" for all messages, or "delivery" for ready messages in delivery order."""
     priority: int
-    """The priority at which to resume when `order` is "delivery". Use PRIORITY_MAX for the first page."""
+    """The priority at which to resume when `order` is "delivery". Use 9 for the first page."""
     offset: int
     limit: int
     state: str
@@ -93,7 +93,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request(
         "PEEK",
         Peek,
-        *(*_WHERE, choice("offset", "delivery"), integer(0, PRIORITY_MAX), U63, _LIMIT),
+        *(*_WHERE, choice("offset", "delivery"), integer(0, AMQP_PRIORITY_MAX + 1), U63, _LIMIT),
         *(choice("", *STATES), NAME, _value, U63, U63),
     ),
     request("PENDING", Pending, *_WHERE, U63, _LIMIT, NAME, U63),

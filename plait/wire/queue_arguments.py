@@ -18,7 +18,10 @@ from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 ATTRIBUTE_PREFIX = "amqp."
 """Prefix of the queue attributes that record the declaration."""
 AMQP_PRIORITY = "amqp.priority"
-"""Header with the priority, up to 255, that an AMQP publisher gave a message. Each queue scales it."""
+"""Header with the priority, up to 255, that an AMQP publisher gave a message."""
+AMQP_PRIORITY_MAX = 255
+QUORUM_HIGH_PRIORITY = 5
+"""A quorum queue has two levels, and this is the lowest priority of the high one."""
 DURATION_MS_MAX = 315_360_000_000
 """RabbitMQ's longest TTL: ten years."""
 DELIVERY_LIMIT_DEFAULT = 20
@@ -36,11 +39,16 @@ _INTEGERS = {
 _CHOICES = {
     "x-queue-type": (("classic", "quorum", "stream"), "unsupported_queue_type"),
     "x-overflow": (("drop-head", "reject-publish"), "invalid_overflow"),
+    "x-dead-letter-strategy": (("at-most-once", "at-least-once"), "invalid_dlx_strategy"),
 }
 _TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age")
 ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, "x-single-active-consumer")
-"""The arguments that have an effect and are compared when a queue is declared again."""
-_STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes")
+"""The arguments that have an effect."""
+_STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
+_NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy")
+"""RabbitMQ does not compare the first when a queue is declared again, and Plait 0.1 did not record the second."""
+_NOT_COMPARED = {"classic": "x-delivery-limit", "quorum": "x-max-priority"}
+"""By queue type, the argument that RabbitMQ does not compare because only the other type has it."""
 _SETTING_OF = {
     "x-message-ttl": "message_ttl_ms",
     "x-expires": "expires_ms",
@@ -90,7 +98,8 @@ class Declaration:
         self._compare("auto_delete", self.auto_delete, settings.get("auto_delete", False))
         if "durable" in declared:
             for name in ARGUMENTS:
-                self._compare(name, self.arguments.get(name), declared.get(name))
+                if name not in _NEVER_COMPARED and name != _NOT_COMPARED.get(self.arguments["x-queue-type"]):
+                    self._compare(name, self.arguments.get(name), declared.get(name))
             return
         if kind != self.kind:
             self._compare(
@@ -124,12 +133,12 @@ class Declaration:
 
     def _queue_settings(self) -> dict[str, Any]:
         get = self.arguments.get
-        is_quorum, dead_letters = get("x-queue-type") == "quorum", "x-dead-letter-exchange" in self.arguments
+        quorum, dead_letters = get("x-queue-type") == "quorum", "x-dead-letter-exchange" in self.arguments
         records, size_bytes = self._limit("x-max-length"), self._limit("x-max-length-bytes")
         # Without a declared limit, the cluster's default limit must refuse messages instead of dropping them.
         overflow = get("x-overflow", "drop-head" if records or size_bytes else "reject-publish")
         evict = "dead-letter" if dead_letters else "drop-oldest"
-        redeliveries = get("x-delivery-limit", DELIVERY_LIMIT_DEFAULT if is_quorum and dead_letters else -1)
+        redeliveries = get("x-delivery-limit", DELIVERY_LIMIT_DEFAULT if quorum and dead_letters else -1)
         ttl_ms = get("x-message-ttl")
         return {
             "auto_delete": self.auto_delete,
@@ -139,7 +148,7 @@ class Declaration:
             "max_backlog_records": records,
             "max_backlog_bytes": size_bytes,
             "overflow": evict if overflow == "drop-head" else "refuse",
-            "max_priority": min(get("x-max-priority", PRIORITY_MAX if is_quorum else 0), PRIORITY_MAX),
+            "max_priority": min(get("x-max-priority", PRIORITY_MAX if quorum else 0), PRIORITY_MAX),
             "max_deliveries": redeliveries + 1 if 0 <= redeliveries < DELIVERIES_MAX else None,
             "single_active_consumer": get("x-single-active-consumer", False),
             "dead_letter_exchange": get("x-dead-letter-exchange"),
@@ -198,11 +207,33 @@ def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def priority_level(amqp_priority: int, attributes: Mapping[str, Any] | None) -> int:
-    """Scale a priority from a queue's `x-max-priority` to Plait's levels. Only the maximum gets the top level."""
+def is_quorum(attributes: Mapping[str, Any] | None) -> bool:
+    return attributes is not None and attributes.get(ATTRIBUTE_PREFIX + "x-queue-type") == "quorum"
+
+
+def keeps_unroutable_dead_letters(attributes: Mapping[str, Any] | None) -> bool:
+    """Return whether a queue was declared with what RabbitMQ needs for at-least-once dead-lettering."""
+    declared = declared_arguments({"attributes": attributes})
+    wanted = {"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"}
+    return wanted.items() <= declared.items()
+
+
+def priority_level(amqp_priority: int, max_priority: int, attributes: Mapping[str, Any] | None) -> int:
+    """Return a message's level in a queue. The setting `max_priority` is 9 if `x-max-priority` is higher."""
+    if is_quorum(attributes):
+        return min(QUORUM_HIGH_PRIORITY, max_priority) if amqp_priority >= QUORUM_HIGH_PRIORITY else 0
+    return min(amqp_priority, _highest_priority(attributes) if max_priority == PRIORITY_MAX else max_priority)
+
+
+def scaled_priority_level(amqp_priority: int, max_priority: int, attributes: Mapping[str, Any] | None) -> int:
+    """Like `priority_level`, for a cluster with nodes that know only ten levels."""
+    highest = _highest_priority(attributes)
+    return min(min(amqp_priority, highest) * PRIORITY_MAX // highest, max_priority)
+
+
+def _highest_priority(attributes: Mapping[str, Any] | None) -> int:
     declared = attributes.get(ATTRIBUTE_PREFIX + "x-max-priority") if attributes else None
-    highest = max(declared, PRIORITY_MAX) if type(declared) is int else PRIORITY_MAX
-    return min(amqp_priority, highest) * PRIORITY_MAX // highest
+    return min(max(declared, PRIORITY_MAX), AMQP_PRIORITY_MAX) if type(declared) is int else PRIORITY_MAX
 
 
 def interval_ms(text: str) -> int | None:

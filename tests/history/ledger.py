@@ -40,6 +40,8 @@ class Book:
     broken: Broken
     soft: bool = False
     """It has soft leases: a new leader does not count the deliveries that only the former one knew."""
+    limits_ready: bool = False
+    """Its limits are those of an AMQP declaration, which count ready messages and their bytes."""
     values: dict[bytes, Published] = field(default_factory=dict)
     places: dict[Place, bytes] = field(default_factory=dict)
     floors: dict[int, int] = field(default_factory=dict)

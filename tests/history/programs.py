@@ -179,6 +179,12 @@ class Program:
             settings["dead_letter"] = DEAD_LETTERS
         if self.world.queue.soft:
             settings["leases"] = "soft"
+        if self.world.queue.limits_ready and shape.backlog_records:
+            settings["max_backlog_bytes"] = size_bytes = shape.backlog_records * 100
+            settings["attributes"] = {
+                "amqp.x-max-length": shape.backlog_records,
+                "amqp.x-max-length-bytes": size_bytes,
+            }
         found = await self.insist(lambda: as_it_is(make, name, settings))
         assert isinstance(found, Queue)
         return found

@@ -66,6 +66,13 @@ def dead_letter(state: State, _: int, log_time_ms: int, subscription: str, *sele
     )
 
 
+def evict(
+    state: State, _: int, log_time_ms: int, subscription: str, ranges: list[list[int]], dead_letters: bool
+) -> None:
+    shared = state.shared[subscription]
+    shared.dropped_now[OVERFLOW] += overflow.evict(shared, log_time_ms, ranges, dead_letters)
+
+
 def _surplus(
     state: State, subscription: str, records: int, before: int, limits: QueueLimits | None = None
 ) -> tuple[int, int]:

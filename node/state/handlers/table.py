@@ -49,6 +49,7 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.PURGE: queues.purge_step,
     Command.DROP: queues.drop,
     Command.DEAD_LETTER: queues.dead_letter,
+    Command.EVICT: queues.evict,
     Command.SET_DEAD_LETTER_TARGET: dead_letters.set_target,
     Command.DEAD_LETTERED: dead_letters.dead_lettered,
     Command.DROP_DEAD_LETTER_CYCLE: dead_letters.drop_cycle,

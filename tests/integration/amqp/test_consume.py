@@ -219,8 +219,38 @@ def test_an_exclusive_consumer_excludes_others(connection, channel):
     inbox.wait(1)
     with pytest.raises(ChannelClosedByBroker, match=r"403.*queue 'q' in vhost .* in exclusive use"):
         Inbox(connection.channel())
+    assert channel.basic_get("q")[0] is None, "basic.get is not refused"
     channel.basic_cancel(inbox.tag)
     Inbox(connection.channel(), exclusive=True)
+
+
+def test_a_quorum_queue_ignores_the_exclusive_flag(connection, channel):
+    fill(channel, 0, arguments={"x-queue-type": "quorum"})
+    Inbox(channel, exclusive=True)
+    Inbox(connection.channel())
+    assert channel.queue_declare("q", passive=True).method.consumer_count == 2
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_the_next_single_active_consumer_starts_while_a_cancelled_one_holds_messages(connection, channel, kind):
+    fill(channel, 4, arguments={"x-single-active-consumer": True, "x-queue-type": kind})
+    channel.basic_qos(prefetch_count=2)
+    first, second = Inbox(channel), Inbox(connection.channel())
+    assert first.wait(2) == [0, 1]
+    assert (ready(channel), second.got) == (2, [])
+    channel.basic_cancel(first.tag)
+    assert second.wait(2) == [2, 3]
+    channel.basic_ack(1)
+    channel.close()
+    assert second.wait(3) == [2, 3, 1]
+
+
+def test_a_classic_queue_with_a_single_active_consumer_allows_get(channel):
+    fill(channel, 3, arguments={"x-single-active-consumer": True})
+    assert channel.basic_get("q")[2] == b"0"
+    channel.basic_qos(prefetch_count=1)
+    assert Inbox(channel).wait(1) == [1]
+    assert drain(channel) == [(2, False)]
 
 
 @pytest.mark.parametrize("read", [Inbox, pika.adapters.blocking_connection.BlockingChannel.basic_get])

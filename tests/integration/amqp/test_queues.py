@@ -132,14 +132,16 @@ def test_reject_publish_nacks_when_the_queue_is_full(channel):
     assert take_all(channel, "q") == [b"1", b"2"]
 
 
-@pytest.mark.parametrize(("arguments", "expiration"), [({"x-message-ttl": 0}, None), ({}, "0")])
+@pytest.mark.parametrize(
+    ("arguments", "expiration"), [({"x-message-ttl": 0}, None), ({}, "0"), ({"x-max-priority": 5}, "0")]
+)
 def test_a_ttl_of_zero_delivers_only_to_a_ready_consumer(connection, channel, arguments, expiration):
     channel.queue_declare("q", arguments=arguments)
     publish(channel, "q", b"missed", expiration=expiration)
     wait_until(lambda: channel.queue_declare("q", passive=True).method.message_count == 0)
     received = []
     channel.basic_consume("q", lambda *delivery: received.append(delivery[3]), auto_ack=True)
-    publish(channel, "q", b"seen", expiration=expiration)
+    publish(channel, "q", b"seen", expiration=expiration, priority=3)
     wait_until(lambda: connection.process_data_events() or received)
     assert received == [b"seen"]
 
@@ -152,11 +154,11 @@ def test_delivery_limit_counts_redeliveries(channel):
     assert take_all(channel, "q") == []
 
 
-def test_each_queue_scales_priorities_from_its_own_maximum(channel):
+def test_each_queue_has_all_priorities_up_to_its_own_maximum(channel):
     expected = {
         9: [9, 10, 50, 254, 255, 2, 1, 0],
-        10: [10, 50, 254, 255, 9, 2, 0, 1],
-        255: [255, 254, 50, 0, 1, 2, 9, 10],
+        10: [10, 50, 254, 255, 9, 2, 1, 0],
+        255: [255, 254, 50, 10, 9, 2, 1, 0],
     }
     for maximum in expected:
         channel.queue_declare(f"q{maximum}", arguments={"x-max-priority": maximum})
@@ -167,10 +169,33 @@ def test_each_queue_scales_priorities_from_its_own_maximum(channel):
     assert {maximum: list(map(int, take_all(channel, f"q{maximum}"))) for maximum in expected} == expected
 
 
-def test_native_priorities_are_not_scaled(broker, channel):
+def test_native_and_amqp_priorities_share_one_scale(broker, channel):
     channel.queue_declare("q", arguments={"x-max-priority": 255})
     channel.confirm_delivery()
-    publish(channel, "q", b"amqp", priority=200)
+    for priority in (8, 9, 10, 200):
+        publish(channel, "q", b"%d" % priority, priority=priority)
     with broker.native() as client:
         client.queue("q").publish(b"native", priority=9, headers={"amqp.priority": "1"})
-    assert take_all(channel, "q") == [b"native", b"amqp"]
+        page = client.queue("q").peek(1, order="delivery")
+        peeked = [each.value for each in page]
+        while page.after:
+            page = client.queue("q").peek(1, order="delivery", after=page.after)
+            peeked += [each.value for each in page]
+    assert peeked == take_all(channel, "q") == [b"200", b"10", b"9", b"native", b"8"]
+
+
+def test_a_quorum_queue_has_two_priorities_and_every_third_message_is_the_oldest(channel):
+    channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+    for priority in (0, 4, 5, 9, 6, 200, 7):
+        publish(channel, "q", b"%d" % priority, priority=priority)
+    assert list(map(int, take_all(channel, "q"))) == [5, 9, 0, 6, 200, 4, 7]
+
+
+@pytest.mark.parametrize(
+    ("kind", "argument"),
+    [("quorum", "x-max-priority"), ("classic", "x-delivery-limit"), ("stream", "x-consumer-timeout")],
+)
+def test_declaring_again_ignores_the_arguments_that_rabbitmq_ignores(channel, kind, argument):
+    channel.queue_declare("q", durable=True, arguments={"x-queue-type": kind})
+    again = channel.queue_declare("q", durable=True, arguments={"x-queue-type": kind, argument: 5})
+    assert again.method.queue == "q"

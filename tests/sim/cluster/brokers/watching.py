@@ -20,7 +20,7 @@ import node.partition.log_cleaner
 import node.partition.retention
 import node.routing.rpc_client
 from cluster.placement.leader_lookup import SEARCH_MS
-from node.delivery.overflow import dead_letter_oldest, drop_oldest
+from node.delivery.overflow import dead_letter_oldest, drop_oldest, evict
 from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.delivery.subscription import SharedSubscription
@@ -218,6 +218,19 @@ def _watched_overflow(shared: SharedSubscription, now_ms: int, limit: int, next_
     return (dead_letter_oldest if dead else drop_oldest)(shared, now_ms, limit, next_offset)
 
 
+def _watched_evict(shared: SharedSubscription, now_ms: int, ranges: Sequence[Range], dead: bool) -> int:
+    """Evict for a limit on ready messages, and report the evicted records to the checkers."""
+    partition = APPLYING.get()
+    if partition is not None:
+        world = LIFE.get().world
+        for chosen in ranges:
+            for first, last in shared.window.free_ranges(*chosen):
+                for offset in range(first, last + 1):
+                    world.queue.let_go((partition.number, offset), dead=dead)
+        world.events.reached("ready messages evicted")
+    return evict(shared, now_ms, ranges, dead)
+
+
 def _tell_leases(life: BrokerProcess, partition: str, entry: Entry) -> None:
     leases = life.world.leases
     stamp_ms, commands = decode_commands(entry.payload)
@@ -404,6 +417,7 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
         (node.delivery.overflow, dead_letter_oldest.__name__): partial(_watched_overflow, dead=True),
+        (node.delivery.overflow, evict.__name__): _watched_evict,
         (node.partition.retention, shrink_entry.__name__): _watched_shrink_entry,
         (node.partition.log_cleaner, "KEYS_MAX"): 8,
         (node.partition.log_cleaner, "CHUNK_BYTES"): 2_000,

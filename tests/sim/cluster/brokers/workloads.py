@@ -24,6 +24,8 @@ AUDIT_EVERY = 7
 """Of so many runs one has a shared subscription of the topic: none whose seed is kept for something else."""
 SOFT_EVERY = 13
 """Of so many runs one has a queue with soft leases: again none whose seed is kept."""
+READY_LIMITS_EVERY = 11
+"""Of so many runs two have a queue with AMQP's length limits: again none whose seed is kept."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,10 @@ class Workload:
     """The plain queue has soft leases."""
     audit: bool = False
     """The topic has a shared subscription."""
+
+
+def limits_ready(plan: Plan) -> bool:
+    return plan.seed % READY_LIMITS_EVERY in (0, 3)
 
 
 def workload_of(plan: Plan) -> Workload:

@@ -27,7 +27,7 @@ from tests.sim.cluster.brokers.machines import ClientMachine
 from tests.sim.cluster.brokers.nemesis import BrokerNemesis
 from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 from tests.sim.cluster.brokers.watching import ReplicaChecker
-from tests.sim.cluster.brokers.workloads import workload_of
+from tests.sim.cluster.brokers.workloads import limits_ready, workload_of
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.plan import Plan
 from tests.sim.cluster.settings import PEER_PORT
@@ -50,7 +50,9 @@ class BrokerWorld(Cluster):
         super().__init__(plan)
         self.workload = workload_of(plan)
         self.topic = Book("events", self.events.break_promise)
-        self.queue = Book("jobs", self.events.break_promise, soft=self.workload.soft)
+        self.queue = Book(
+            "jobs", self.events.break_promise, soft=self.workload.soft, limits_ready=limits_ready(plan)
+        )
         self.leases = LeaseChecker(self.events.break_promise)
         self.delivery_checker = DeliveryChecker(self.events.break_promise, self.events.reached, self.leases)
         self.wishes = DeliveryLedger(NAME, self.events.break_promise) if self.workload.wishes else None

@@ -6,6 +6,7 @@ from node.delivery.lease_owners import NO_DEADLINE_MS, node_owner
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import SharedSubscription
 from node.partition.orphaned_leases import UNREACHABLE_MS, OrphanedLeases
+from node.state.queue_usage import QueueUsage
 
 
 def test_a_cancelled_consumer_keeps_only_the_records_that_it_has_seen():
@@ -27,10 +28,17 @@ def test_only_a_long_outage_orphans_leases_and_only_those_without_a_deadline():
     owners = {"1.1.1": NO_DEADLINE_MS, "2.1.1": NO_DEADLINE_MS, "2.1.2": 30_000, getter: NO_DEADLINE_MS}
     for number, (owner, lease_ms) in enumerate(owners.items()):
         shared.lease(1, number, owner, [(number, number)], lease_ms)
-    orphans = OrphanedLeases(SimpleNamespace(shared={"": shared}), up.__contains__)
+    orphans = OrphanedLeases(SimpleNamespace(shared={"": shared}, usage=QueueUsage()), up.__contains__)
     assert orphans.check(0) == []
     up.add(2)
     assert (orphans.check(UNREACHABLE_MS), orphans.next_ms) == ([], None)
     up.remove(2)
     assert orphans.check(2 * UNREACHABLE_MS) == []
     assert orphans.check(3 * UNREACHABLE_MS) == ["2.1.1", getter]
+
+
+def test_a_long_outage_also_ends_an_idle_exclusive_consumer():
+    usage = QueueUsage()
+    usage.attach(1, "2.1.1", exclusive=True)
+    orphans = OrphanedLeases(SimpleNamespace(shared={"": SharedSubscription()}, usage=usage), lambda node: False)
+    assert [orphans.check(0), orphans.check(UNREACHABLE_MS)] == [[], ["2.1.1"]]

@@ -1,0 +1,219 @@
+"""RabbitMQ's queue length limits, which count only ready messages and their body bytes.
+
+A message is ready unless it is leased, delayed, locked or on its way out of the queue. The leader counts
+uncommitted batches as ready and its uncommitted leases and evictions as not, so a limit is exact under a burst.
+
+A rejecting queue checks each batch before it is proposed. An evicting queue stores everything, offers it to the
+consumers, and then evicts from the head of the delivery order, whatever made it too long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+from typing import Any
+
+from cluster.model.topic_settings import Overflow, QueueSettings, Settings
+from node.delivery.attributes import RecordAttributes
+from node.delivery.body_sizes import BodySizes
+from node.delivery.record_state import RETURNED
+from node.delivery.subscription import SharedSubscription
+from node.dispatch.command_chunks import ENTRY_RANGES_MAX, QueuedCommand
+from node.dispatch.lease_selector import LeaseSelector
+from node.records.entries import Command
+from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from node.structures.ranges import Range, extend, subtract
+from node.structures.run_map import HIGHEST_OFFSET
+from plait.wire.batch import BatchHeader, decompress_body
+from plait.wire.queue_arguments import ATTRIBUTE_PREFIX, is_quorum
+from plait.wire.records import records_of
+from replication.runtime.environment import Buffer
+
+MEASURED_RECORDS_MAX = 1_000
+"""Records of a larger or compressed batch count with their share of its stored size, so that it is not parsed."""
+SIZE_RUNS_MAX = 1_000_000
+"""Stored changes of size per partition above which new records count with the mean size, to bound memory."""
+EVICTIONS_PER_TURN_MAX = 64
+"""Maximum EVICT commands that the leader proposes at once."""
+
+
+@dataclass(frozen=True, slots=True)
+class LengthLimit:
+    """The limits that an AMQP client declared. None means that it declared none."""
+
+    records: int | None
+    size_bytes: int | None
+    overflow: Overflow
+    is_quorum: bool
+    expires_at_once: bool
+    """Whether the TTL is 0, so that no message takes up room."""
+
+    def is_exceeded_by(self, records: int, size_bytes: int) -> bool:
+        return (self.records is not None and records > self.records) or (
+            self.size_bytes is not None and size_bytes > self.size_bytes
+        )
+
+
+def length_limit_of(settings: Settings) -> LengthLimit | None:
+    """Return the backlog limits that came from an AMQP declaration, with their current values."""
+    if not isinstance(settings, QueueSettings) or not settings.attributes or settings.overflow == "block":
+        return None
+
+    def limit(argument: str, setting: int | None) -> int | None:
+        declared = (settings.attributes or {}).get(ATTRIBUTE_PREFIX + argument)
+        if declared is None:
+            return None
+        return 0 if declared == 0 and setting == 1 else setting  # the setting cannot be 0
+
+    records = limit("x-max-length", settings.max_backlog_records)
+    size_bytes = limit("x-max-length-bytes", settings.max_backlog_bytes)
+    if records is None and size_bytes is None:
+        return None
+    expires_at_once = limit("x-message-ttl", settings.message_ttl_ms) == 0
+    return LengthLimit(records, size_bytes, settings.overflow, is_quorum(settings.attributes), expires_at_once)
+
+
+class LengthLimiter:
+    """Counts a queue partition's ready messages for its leader, and enforces its length limit."""
+
+    def __init__(self, state: PartitionState) -> None:
+        self._state = state
+        self.limit: LengthLimit | None = None
+        self.credit: Callable[[], int] = lambda: 0
+        """How many more messages the AMQP consumers can take now."""
+        self._proposed = BodySizes()  # of uncommitted records
+
+    @property
+    def _shared(self) -> SharedSubscription:
+        return self._state.shared[QUEUE_SUBSCRIPTION]
+
+    def ready_records(self, end: int) -> int:
+        """Count the ready records, given that the log will reach the offset `end`."""
+        window = self._shared.window
+        return max(0, window.counts[RETURNED] + max(0, end - window.end) - window.reserved.count)
+
+    def _ready_bytes(self, end: int) -> int:
+        if self.limit is None or self.limit.size_bytes is None:
+            return 0
+        window, committed = self._shared.window, self._state.next_offset
+        proposed = self._proposed.bytes_within(committed, end - 1) if committed < end else 0
+        return max(0, window.ready_bytes + proposed - sum(self._bytes_of(*each) for each in window.reserved))
+
+    def _bytes_of(self, first: int, last: int) -> int:
+        committed = self._state.next_offset
+        proposed = self._proposed.bytes_within(max(first, committed), last) if committed <= last else 0
+        return proposed + self._shared.window.attributes.sizes.bytes_within(first, last)
+
+    # Publishing
+
+    def measure(self, batch: Buffer, header: BatchHeader) -> list[int]:
+        """Return the body size of each record, or nothing if the queue does not limit bytes."""
+        if self.limit is None or self.limit.size_bytes is None:
+            return []
+        sizes = self._shared.window.attributes.sizes
+        if len(sizes.runs) >= SIZE_RUNS_MAX:
+            return [round(sizes.total_bytes / sizes.records)] * header.count
+        if header.compression != "none" or header.count > MEASURED_RECORDS_MAX:
+            return [-(-len(batch) // header.count)] * header.count
+        return [len(record.value or b"") for record in records_of(decompress_body(batch, header), header)]
+
+    def rejects(self, header: BatchHeader, sizes: Sequence[int], end: int) -> bool:
+        """Return whether RabbitMQ would reject any record of a batch that is to be stored at `end`."""
+        limit = self.limit
+        if limit is None or limit.overflow != "refuse":
+            return False
+        ready = self.ready_records(end)
+        credit = ready + header.count if limit.expires_at_once else self.credit()
+        waiting = max(0, ready - credit)
+        is_retried = header.count > 1 or header.producer_id >= OUTBOX_PRODUCERS  # a native batch, or dead letters
+        if is_retried and not waiting and limit.is_exceeded_by(header.count, sum(sizes)):
+            return False  # it could never fit, so it gets an empty queue to itself
+        delivered = min(max(0, credit - ready), header.count)
+        records, size_bytes = waiting + header.count - delivered, sum(sizes[delivered:])
+        if waiting:
+            size_bytes += self._ready_bytes(end) - self._head_bytes(credit, end)
+        if limit.is_quorum:  # it rejects only once it is over the limit
+            return limit.is_exceeded_by(records - 1, size_bytes - (sizes[-1] if sizes else 0))
+        # A message must fit even if a consumer would take it at once.
+        return limit.is_exceeded_by(max(1, records), max([size_bytes, *sizes[:delivered]]))
+
+    def _head_bytes(self, records: int, end: int) -> int:
+        """Return the size of the next `records` ready records."""
+        size_bytes = 0
+        for first, last in self._in_delivery_order(end) if records else ():
+            size_bytes += self._bytes_of(first, min(last, first + records - 1))
+            if (records := records - (last - first + 1)) <= 0:
+                break
+        return size_bytes
+
+    def _in_delivery_order(self, end: int) -> Iterator[Range]:
+        window = self._shared.window
+        yield from window.ready
+        if window.end < end:
+            yield from subtract([(window.end, end - 1)], list(window.reserved))
+
+    def with_sizes(
+        self, attributes: Sequence[RecordAttributes], sizes: Sequence[int], base_offset: int
+    ) -> list[RecordAttributes]:
+        """Add the result of `measure` to the attributes of a batch that is being proposed."""
+        self._proposed.remove(base_offset, HIGHEST_OFFSET - 1)  # of withdrawn batches
+        if self._state.next_offset:
+            self._proposed.remove(0, self._state.next_offset - 1)
+        plain = subtract([(0, len(sizes) - 1)], [(each.first, each.last) for each in attributes])
+        sized = []
+        for attrs in sorted([*attributes, *(RecordAttributes(*each) for each in plain)]):
+            first = attrs.first
+            for size_bytes, run in groupby(sizes[first : attrs.last + 1]):
+                last = first + len(list(run)) - 1
+                sized.append(attrs._replace(first=first, last=last, size_bytes=size_bytes))
+                self._proposed.add(base_offset + first, base_offset + last, size_bytes)
+                first = last + 1
+        return sized
+
+    # Evicting
+
+    def must_evict(self, end: int) -> bool:
+        limit = self.limit
+        if limit is None or limit.overflow == "refuse":
+            return False
+        return limit.is_exceeded_by(self.ready_records(end), self._ready_bytes(end))
+
+    def evict_requeued(self, end: int) -> list[QueuedCommand]:
+        """Like `evict`, to be called before leasing: a classic queue evicts before it redelivers."""
+        if self.limit is None or self.limit.is_quorum or not self._shared.has_requeued:
+            return []
+        self._shared.has_requeued = False
+        return self.evict(end)
+
+    def evict(self, end: int) -> list[QueuedCommand]:
+        """Reserve the records by which the queue is too long, and return the commands that remove them."""
+        if self.limit is None or not self.must_evict(end):
+            return []
+        limit, shared, selector = self.limit, self._shared, LeaseSelector(self._shared)
+        records, size_bytes = self.ready_records(end), self._ready_bytes(end)
+        commands: list[QueuedCommand] = []
+        while len(commands) < EVICTIONS_PER_TURN_MAX:
+            ranges: list[Range] = []
+            before, budget = records, ENTRY_RANGES_MAX
+            while budget > 0 and limit.is_exceeded_by(records, size_bytes):
+                surplus = 1 if limit.records is None else max(1, records - limit.records)
+                if not (chosen := selector.choose(surplus, end, budget)):
+                    break
+                for first, last in chosen:
+                    records, size_bytes = records - (last - first + 1), size_bytes - self._bytes_of(first, last)
+                    budget -= shared.cost(first, last)
+                    extend(ranges, first, last)
+            if not ranges:
+                break
+            shared.evicting += before - records
+            command = [Command.EVICT, QUEUE_SUBSCRIPTION, ranges, limit.overflow == "dead-letter"]
+            commands.append((command, partial(_on_evicted, shared, ranges)))
+        return commands
+
+
+def _on_evicted(shared: SharedSubscription, ranges: list[Range], _: Any) -> None:
+    shared.evicting -= sum(last - first + 1 for first, last in ranges)
+    LeaseSelector(shared).release(ranges)

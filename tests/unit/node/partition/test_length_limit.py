@@ -1,0 +1,173 @@
+"""AMQP length limits and cancelled consumers at the leader, with uncommitted entries, snapshots and upgrades."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE
+from cluster.model.topic_settings import settings_from
+from node.delivery.lease_owners import NO_DEADLINE_MS
+from node.delivery.record_state import Blame, Loss
+from node.dispatch.consumer import Consumer
+from node.partition import length_limit
+from node.partition.mailbox import ConsumersGone, Submit
+from node.partition.publish import Publish
+from node.records.entries import KIND_BATCH, Command, read_attributes
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.wire.batch import BatchBuilder, read_header
+from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
+from tests.unit.node.partition.test_settings_barrier import Queue
+
+
+class AmqpQueue(Queue):
+    def __init__(self, arguments):
+        declaration = parse_declaration("q", "/", arguments, durable=True, auto_delete=False)
+        super().__init__(settings_from("queue", declaration.settings()))
+        self.state = self.partition.state
+        self.window = self.state.shared[QUEUE_SUBSCRIPTION].window
+        self.held = []
+        """The (lease id, first, last) of the deliveries."""
+
+    def set_features(self, level):
+        partition = self.partition
+        partition._context = replace(partition._context, features=lambda: level)
+        partition.publishes.features = partition._context.features
+        partition.update_limits()
+        self.lead()
+
+    def publish(self, sizes, priority=0):
+        builder = BatchBuilder()
+        headers = [("plait.priority", b"%d" % min(9, priority)), (AMQP_PRIORITY, b"%d" % priority)]
+        for size in sizes:
+            builder.append(b"x" * size, headers=headers, timestamp_ms=1)
+        batch = builder.build()
+        publish = Publish(batch, read_header(batch), "c")
+        self.partition.post(publish)
+        self.turn()
+        return publish.promise
+
+    def consume(self, prefetch, name="1.1.1"):
+        def deliver(runs):
+            self.held += [(each.lease_id, each.run.first_offset, each.run.last_offset) for each in runs]
+
+        consumer = Consumer(name, QUEUE_SUBSCRIPTION, prefetch, NO_DEADLINE_MS, deliver, lambda error: None)
+        self.partition.dispatcher.add(consumer, self.state.shared[QUEUE_SUBSCRIPTION])
+        self.partition.schedule_turn()
+
+    def submit(self, kind, *arguments):
+        self.partition.post(Submit([kind, QUEUE_SUBSCRIPTION, *arguments]))
+        self.turn()
+
+    def ready(self):
+        ranges = self.window.free_ranges(0, self.state.next_offset - 1)
+        return [offset for first, last in ranges for offset in range(first, last + 1)]
+
+    def restored(self):
+        copy = PartitionState(is_queue=True)
+        copy.restore(self.state.snapshot())
+        assert copy.snapshot() == self.state.snapshot()
+        return copy.shared[QUEUE_SUBSCRIPTION].window
+
+
+STEPS = st.one_of(
+    st.tuples(
+        st.just("publish"), st.lists(st.integers(0, 9), min_size=1, max_size=5), st.sampled_from([0, 0, 200])
+    ),
+    st.tuples(st.sampled_from(["ack", "requeue", "commit", "purge", "fail", "lead"])),
+)
+
+
+@settings(max_examples=300)
+@given(st.lists(STEPS, max_size=25), st.sampled_from(["classic", "quorum"]), st.integers(0, 3))
+def test_drop_head_restores_both_limits_and_loses_nothing_uncounted(steps, kind, prefetch):
+    queue = AmqpQueue({"x-max-length": 4, "x-max-length-bytes": 20, "x-max-priority": 255, "x-queue-type": kind})
+    queue.consume(prefetch)
+    sizes, acks = [], []
+    for name, *arguments in steps:
+        if name == "publish":
+            if queue.publish(*arguments).error is None:
+                sizes += arguments[0]
+        elif name == "ack" and queue.held:
+            acks.append(Submit([Command.ACK, QUEUE_SUBSCRIPTION, [queue.held.pop(0)]]))
+            queue.partition.post(acks[-1])
+        elif name == "requeue" and queue.held:
+            queue.submit(Command.RETURN, [queue.held.pop()], 0)
+        elif name == "purge":
+            queue.submit(Command.PURGE, 0, queue.state.next_offset, False)
+        elif name == "fail":
+            queue.group.full = not queue.group.full
+        elif name == "lead":
+            queue.commit()
+            queue.lead()
+            queue.consume(prefetch)
+        else:
+            queue.commit()
+    queue.group.full = False
+    queue.partition.schedule_turn()
+    queue.commit()
+    ready = queue.ready()
+    assert len(ready) <= 4
+    assert sum(sizes[offset] for offset in ready) == queue.window.ready_bytes == queue.restored().ready_bytes <= 20
+    assert not queue.window.reserved
+    acked = sum(each.promise.value.records for each in acks if each.promise.value)
+    discarded = sum(queue.state.discards.snapshot().get(QUEUE_SUBSCRIPTION, {}).values())
+    assert len(ready) + queue.window.leased_count + acked + discarded == len(sizes)
+
+
+def test_admission_counts_uncommitted_batches_leases_and_acks():
+    queue = AmqpQueue({"x-max-length-bytes": 10, "x-overflow": "reject-publish"})
+    queue.consume(1)
+    sent = [queue.publish([size]) for size in (9, 6, 5, 4, 1)]
+    queue.commit()
+    assert [each.error is None for each in sent] == [True, True, False, True, False]
+    queue.partition.post(Submit([Command.ACK, QUEUE_SUBSCRIPTION, [queue.held.pop()]]))
+    sent = [queue.publish([size]) for size in (6, 1)]
+    queue.commit()
+    assert [each.error is None for each in sent] == [True, False]
+
+
+def test_a_queue_gets_the_new_rules_only_when_every_node_knows_them():
+    queue = AmqpQueue({"x-max-length": 1, "x-max-length-bytes": 500, "x-max-priority": 255})
+    queue.set_features(ACCOUNTING_FEATURE)
+    for _ in range(2):
+        queue.publish([1], 200)
+        queue.commit()
+    assert queue.ready() == [1]
+    stored = [read_attributes(entry.payload)[0] for entry in queue.group.log if entry.kind == KIND_BATCH]
+    assert {(each.priority, each.size_bytes) for each in stored} == {(7, 0)}
+    queue.set_features(PARITY_FEATURE)
+    queue.consume(1)
+    queue.commit()
+    queue.publish([500], 200)
+    queue.commit()
+    assert (queue.window.leased_count, queue.ready(), queue.window.ready_bytes) == (1, [2], 500)
+
+
+def test_the_size_table_stops_growing_at_its_limit(monkeypatch):
+    monkeypatch.setattr(length_limit, "SIZE_RUNS_MAX", 4)
+    queue = AmqpQueue({"x-max-length-bytes": 1_000})
+    for _ in range(10):
+        queue.publish([2, 8])
+        queue.commit()
+    assert (len(queue.window.attributes.sizes.runs), queue.window.ready_bytes) == (5, 100)
+
+
+def test_a_new_leader_does_not_wait_for_a_cancelled_single_active_consumer():
+    queue = AmqpQueue({"x-single-active-consumer": True})
+    queue.consume(1)
+    queue.publish([1, 1])
+    queue.commit()
+    (first,) = queue.held
+    queue.partition.post(ConsumersGone(["1.1.1"], loss=Loss(Blame.KEEP, *first[:2])))
+    queue.commit()
+    assert queue.restored().cancelled == {"1.1.1"}
+    queue.lead()
+    queue.consume(1, "1.1.2")
+    queue.commit()
+    assert [offset for _, offset, _ in queue.held] == [0, 1]
+    queue.submit(Command.ACK, [first])
+    queue.commit()
+    assert not queue.window.cancelled
