@@ -1,0 +1,196 @@
+"""A seeded random AMQP program that keeps small queues at their limits.
+
+Each step is a method of `Client` with its arguments. The program looks at what RabbitMQ has delivered, to avoid
+steps whose outcome depends on timing there, and the differences that docs/guides/amqp.md lists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import count
+from random import Random
+from typing import Any
+
+from tests.differential.amqp_client import Client
+
+STEPS = 30
+SHORT_TTLS_MS = (0, 2)
+Step = tuple[Any, ...]
+
+
+class Program:
+    def __init__(self, seed: int, oracle: Client) -> None:
+        self._random = Random(seed)
+        self._oracle = oracle
+        self._numbers, self._reader_ids = count(1), count()
+        self._queues: dict[str, dict[str, Any]] = {}
+        self._work = ["a", "b", "c"][: self._random.randint(1, 3)]
+        self._bound = [queue for queue in self._work if self._random.random() < 0.8]
+        self._takes_turns = {queue for queue in self._work if self._random.random() < 0.3}
+        """If these are quorum queues, they get high priorities, and nothing else that changes whose turn it is."""
+        self._queue_of: dict[int, str] = {}
+        self._expiring: set[int] = set()
+        self._requeued: dict[str, int] = {}
+        """By queue, the last message that was requeued since the queue was empty."""
+        self.ready: dict[str, int] = {}
+        """The queues' lengths, which the caller sets after each step."""
+        self.emptying: list[str] = []
+        """The queues that will be empty once the last step's messages have expired."""
+
+    def __iter__(self) -> Iterator[Step]:
+        for queue in self._work:
+            arguments = self._arguments(queue)
+            if dead := arguments.get("x-dead-letter-routing-key"):
+                self._queues[dead] = self._random.choice([{}, {}, {"x-max-length": 4}])
+            self._queues[queue] = arguments
+        yield from (("declare", *each) for each in self._queues.items())
+        yield "bind", "fanout", self._bound
+        weights = {
+            self._publish: 8,
+            self._settle: 7,
+            self._get: 3,
+            self._consume: 3,
+            self._leave: 2,
+            self._admin: 1,
+        }
+        for _ in range(STEPS):
+            self.emptying = [queue for queue in self._work if self._has_short_ttl(queue)]
+            self._requeued = {queue: last for queue, last in self._requeued.items() if self.ready[queue]}
+            yield from self._random.choices(list(weights), list(weights.values()))[0]()
+        for queue in self._queues:
+            yield from self._drain(queue)
+
+    def _arguments(self, queue: str) -> dict[str, Any]:
+        random, arguments = self._random, dict[str, Any]()
+
+        def sometimes(share: float, name: str, *values: Any) -> None:
+            if random.random() < share:
+                arguments[name] = random.choice(values)
+
+        sometimes(0.35, "x-queue-type", "quorum")
+        sometimes(0.6, "x-max-length", 0, 1, 2, 3, 5)
+        sometimes(0.35, "x-max-length-bytes", 0, 12, 25, 60, 2_000)
+        sometimes(0.2, "x-single-active-consumer", True)
+        sometimes(0.6, "x-dead-letter-exchange", "")
+        if "x-dead-letter-exchange" in arguments:
+            arguments["x-dead-letter-routing-key"] = f"{queue}-dead"
+        if "x-queue-type" in arguments:
+            # How far a quorum queue with reject-publish overshoots its limit depends on timing.
+            sometimes(0.3, "x-overflow", "drop-head")
+            sometimes(0.4, "x-delivery-limit", 0, 1, 2)
+        else:
+            sometimes(0.6, "x-overflow", "drop-head", "reject-publish", "reject-publish")
+            sometimes(0.4, "x-max-priority", 1, 5, 10, 40, 255)
+        if "x-max-length" not in arguments and "x-max-length-bytes" not in arguments:
+            if "x-queue-type" not in arguments or queue not in self._takes_turns:
+                sometimes(0.6, "x-message-ttl", *SHORT_TTLS_MS)
+        else:
+            sometimes(0.3, "x-message-ttl", 600_000, *[0] * (arguments.get("x-overflow") == "reject-publish"))
+        return arguments
+
+    def _is_quorum(self, queue: str) -> bool:
+        return "x-queue-type" in self._queues[queue]
+
+    def _has_turns(self, queue: str) -> bool:
+        return self._is_quorum(queue) and queue in self._takes_turns
+
+    def _has_limit(self, queue: str) -> bool:
+        return any(name.startswith("x-max-length") for name in self._queues[queue])
+
+    def _has_short_ttl(self, queue: str) -> bool:
+        return self._queues[queue].get("x-message-ttl") in SHORT_TTLS_MS
+
+    def _publish(self) -> Iterator[Step]:
+        random = self._random
+        target = random.choice([*self._work, "fanout"])
+        queues = self._bound if target == "fanout" else [target]
+        priorities = [None, 0, 1, 3, 4]
+        if all(self._has_turns(queue) for queue in queues if self._is_quorum(queue)):
+            priorities += [5, 9, 10, 20, 200, 255]
+        burst = random.choice([1, 1, 2, 4, 9])
+        if any(
+            self._has_limit(queue) and self._queues[queue].get("x-overflow") != "reject-publish"
+            for queue in queues
+        ):
+            # RabbitMQ evicts after each message and Plait after each batch, which can reorder dead letters.
+            priorities = [random.choice(priorities)]
+            burst = 1 if any(map(self._has_turns, queues)) else burst
+        sizes = random.choice([[3], [3, 4, 7, 12], [3, 12, 30, 900]])
+        messages = [(next(self._numbers), random.choice(sizes), random.choice(priorities)) for _ in range(burst)]
+        expiration = random.choice([None, None, None, "600000", "0"])
+        if expiration == "0":  # RabbitMQ expires messages only at the head
+            if any(self.ready[queue] or self._has_turns(queue) for queue in queues):
+                return
+            messages = messages[:1] if any(map(self._has_limit, queues)) else messages
+            self._expiring.update(number for number, _, _ in messages)
+            self.emptying += queues
+        yield "publish", target, messages, expiration, random.random() < 0.6
+
+    def _open(self, queue: str) -> Iterator[Step]:
+        self._reader = next(self._reader_ids)
+        self._queue_of[self._reader] = queue
+        yield "open", self._reader
+
+    def _consume(self) -> Iterator[Step]:
+        queue = self._random.choice(self._work)
+        yield from self._open(queue)
+        # Distinct priorities decide which consumer gets a message.
+        priority = 0 if "x-single-active-consumer" in self._queues[queue] else self._reader * 7 % 61
+        yield "consume", self._reader, queue, self._random.choice([0, 1, 1, 1, 2, 2, 3, 5]), priority
+
+    def _can_get(self, queue: str) -> bool:
+        return not (self._is_quorum(queue) and "x-single-active-consumer" in self._queues[queue])
+
+    def _get(self) -> Iterator[Step]:
+        queue = self._random.choice(self._work)
+        if self._can_get(queue):
+            yield from self._open(queue)
+            for _ in range(self._random.randint(1, 2)):
+                yield "get", self._reader, queue, self._random.random() < 0.3
+
+    def _may_requeue(self, reader: int, numbers: list[int]) -> bool:
+        queue = self._queue_of[reader]
+        if not numbers:
+            return True
+        if self._expiring.intersection(numbers):
+            return False
+        if self._is_quorum(queue):  # it requeues in the order of the requests, ahead of any priority
+            if self._has_turns(queue) or numbers != sorted(numbers) or numbers[0] <= self._requeued.get(queue, 0):
+                return False
+            self._requeued[queue] = numbers[-1]
+        return True
+
+    def _settle(self) -> Iterator[Step]:
+        if holders := [number for number, reader in self._oracle.readers.items() if reader.unacked]:
+            reader = self._random.choice(holders)
+            held = list(self._oracle.readers[reader].unacked)
+            numbers = self._random.choice([held, held[:2], [self._random.choice(held)]])
+            action = self._random.choice(["ack", "reject", "requeue", "requeue"])
+            if action != "requeue" or self._may_requeue(reader, numbers):
+                yield "settle", reader, numbers, action
+
+    def _leave(self) -> Iterator[Step]:
+        if readers := [number for number, reader in self._oracle.readers.items() if reader.tag or reader.unacked]:
+            reader = self._random.choice(readers)
+            if self._oracle.readers[reader].tag and self._random.random() < 0.6:
+                yield "cancel", reader
+            elif self._may_requeue(reader, list(self._oracle.readers[reader].unacked)):
+                yield "disconnect", reader
+
+    def _admin(self) -> Iterator[Step]:
+        queue = self._random.choice(self._work)
+        if self._random.random() < 0.3 and not self._has_turns(queue):
+            yield "purge", queue
+            return
+        declared, other = self._queues[queue], self._arguments(queue)
+        name = self._random.choice(sorted({*declared, *other, "x-unknown"}))
+        arguments = {key: value for key, value in declared.items() if key != name}
+        yield "declare", queue, arguments | ({name: other[name]} if name in other else {})
+
+    def _drain(self, queue: str) -> Iterator[Step]:
+        if self.ready[queue]:
+            yield from self._open(queue)
+            if self._can_get(queue) and "x-single-active-consumer" in self._queues[queue]:
+                yield from (("get", self._reader, queue, True) for _ in range(min(5, self.ready[queue])))
+            else:
+                yield "consume", self._reader, queue, 0, 0
