@@ -195,6 +195,8 @@ async def _purge(request: Request, params: QueueParams) -> Result:
     if queue.subscription:
         await request.broker.subscriptions.seek(*queue.source, True, -1, "end", None).wait()
     else:
+        if queue.fifo:
+            await request.broker.queues.forget_dedup_ids(queue.name)
         await request.broker.queues.purge(queue.name, True, None, queue.id).wait()
     return {}
 

@@ -78,8 +78,12 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         if not received.runs:
             return {}
         groups: dict[str, list[Result]] = {}
-        for group_id, message in _messages(request, params, queue, received):
+        messages = list(_messages(request, params, queue, received))
+        for group_id, _, message in messages:
             groups.setdefault(group_id if queue.fifo else "", []).append(message)
+        for group_id, is_retry, _ in messages if queue.fifo else ():
+            if is_retry:  # as on AWS, such a group follows those that were waiting
+                groups[group_id] = groups.pop(group_id)
         result = {"Messages": [message for group in groups.values() for message in group]}
         if visibility_ms and not attempt_id:
             return result
@@ -115,8 +119,8 @@ def _settle_all(
 
 def _messages(
     request: Request, params: ReceiveMessage, queue: SqsQueue, received: ReceivedRecords
-) -> Iterator[tuple[str, Result]]:
-    """Yield each message with its group id."""
+) -> Iterator[tuple[str, bool, Result]]:
+    """Yield each message with its group id, and whether it was received before."""
     cluster_id = request.broker.cluster_id
     system_names = {*params.attribute_names, *params.message_system_attribute_names}
     for partition, runs in received.runs.items():
@@ -142,7 +146,7 @@ def _messages(
                 if message.attributes and (chosen := _chosen(message.attributes, params.message_attribute_names)):
                     result["MD5OfMessageAttributes"] = attributes_md5(chosen)
                     result["MessageAttributes"] = {name: _attribute_value(each) for name, each in chosen.items()}
-                yield message.group_id, result
+                yield message.group_id, leased.deliveries > 1, result
 
 
 def _derived_id(cluster_id: str, receipt: Receipt) -> str:

@@ -125,12 +125,13 @@ def _settle(
         call, offset = plan
         error = results[call].error
         if error is not None:  # BadRequest means that the handle is from another queue
-            return _invalid_handle(request, change[0]) if isinstance(error, BadRequest) else error
+            return _invalid_handle(change[0]) if isinstance(error, BadRequest) else error
         if not any(first <= offset <= last for first, last in results[call].result().lost):
             return {}
         if queue.fifo:
             return expired_handle(change[0])
-        return AwsError("MessageNotInflight", "The message is not in flight: it was deleted, or became visible.")
+        reason = "Message does not exist or is not available for visibility timeout change"
+        return invalid_value("ReceiptHandle", change[0], reason)
 
     return when_done(list(results.values()), lambda: respond(list(map(outcome, changes, plans))))
 
@@ -139,14 +140,14 @@ def _plan(request: Request, queue: SqsQueue, handle: str, timeout_s: int | None)
     """Return the call, offset and lease id for a change. Raises AwsError."""
     receipt = decode_receipt(handle, queue.receipt_scope(request.broker.cluster_id))
     if receipt is None:
-        raise _invalid_handle(request, handle)
+        raise _invalid_handle(handle)
     check_range("VisibilityTimeout", timeout_s, 0, VISIBILITY_S_MAX)
     if timeout_s is None:
         action = "ack" if queue.fifo else "delete"
     elif not timeout_s:
-        action = "return"
+        action = "return" if queue.fifo else "hide"
     elif request.env.clock.wall_ms() - receipt.leased_ms < (VISIBILITY_S_MAX - timeout_s) * 1_000:
-        action = "extend"
+        action = "extend" if queue.fifo else "hide"
     else:
         reason = f"Total VisibilityTimeout for the message is beyond the limit [{VISIBILITY_S_MAX} seconds]"
         raise invalid_value("VisibilityTimeout", timeout_s, reason)
@@ -154,11 +155,8 @@ def _plan(request: Request, queue: SqsQueue, handle: str, timeout_s: int | None)
     return call, receipt.offset, receipt.lease_id
 
 
-def _invalid_handle(request: Request, handle: str) -> AwsError:
-    if request.action.endswith("Batch"):
-        message = f'The input receipt handle "{handle:.200}" is not a valid receipt handle.'
-    else:
-        message = "The input receipt handle is invalid."
+def _invalid_handle(handle: str) -> AwsError:
+    message = f'The input receipt handle "{handle:.200}" is not a valid receipt handle.'
     return AwsError("ReceiptHandleIsInvalid", message)
 
 

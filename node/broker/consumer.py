@@ -54,7 +54,8 @@ def settle_command(
         raise SettingInvalid(
             f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
         )
-    return [Command.EXTEND.value, subscription, encoded, span_ms]
+    command = Command.SET_VISIBILITY if action == "hide" else Command.EXTEND
+    return [command.value, subscription, encoded, span_ms]
 
 
 class Attachment:

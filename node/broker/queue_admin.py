@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, PARITY_FEATURE, check_features
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import RedriveProgress
@@ -41,6 +41,12 @@ class QueueAdmin:
         the current ends. A nonzero `topic_id` must match, which protects a recreated queue.
         """
         return spawn_request(self._tasks, "purge", self._purge(name, leased, before, topic_id))
+
+    async def forget_dedup_ids(self, name: str) -> None:
+        """Let a queue accept its remembered deduplication ids again. Does nothing below PARITY_FEATURE."""
+        if self._metadata.catalogue.features >= PARITY_FEATURE:
+            for group in (await self._queue(name)).groups:
+                await self._rpc.call(group, IdempotentCommandRpc([Command.FORGET_DEDUP_IDS])).wait()
 
     async def _purge(self, name: str, leased: bool, before: Mapping[int, int] | None, topic_id: int) -> int:
         queue = await self._queue(name)

@@ -14,13 +14,13 @@ from functools import partial
 from typing import Any
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consumer import settle_command
 from node.broker.consumers import ConsumerOptions, ConsumerService
 from node.broker.requests import map_result, spawn_request
 from node.broker.resolver import NameResolver
-from node.delivery.lease_owners import NO_DEADLINE_MS, anonymous_owner, node_owner
+from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.metadata.service import Metadata
@@ -131,6 +131,8 @@ class Receiver:
         """Return the owner id of a request's leases."""
         if options.hold:
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
+        if options.request_id.startswith(COUNTED_REQUEST) and self._metadata.catalogue.features >= PARITY_FEATURE:
+            return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
         return anonymous_owner(options.request_id)
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
@@ -150,13 +152,16 @@ class Receiver:
     ) -> Promise[Settled]:
         """Settle received records like `Attachment.settle`. Repeating a recent settlement succeeds.
 
-        The extra action "delete" acknowledges records that were delivered, even if their lease has ended.
+        Two extra actions apply to records that were delivered, even if their lease has ended: "delete"
+        acknowledges them, and "hide" leases them for `span_ms`, or requeues them for 0.
 
         `source` is the (cluster id, topic id) that the records came from. Rejects with BadRequest if that is not
         `name`, since every topic issues the same lease ids.
         """
         try:
             check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            if action == "hide" and self._metadata.catalogue.features < PARITY_FEATURE:
+                action = "extend" if span_ms else "return"
             command = settle_command(subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from node.delivery.attributes import AttributeIndex
 from node.delivery.lease_index import Lease, LeaseIndex
+from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.priority_queue import ReadyQueue
 from node.delivery.record_state import (
     DELAYED,
@@ -115,7 +116,7 @@ class InflightWindow:
 
     def _rebuild_group_locks(self) -> Steps[None]:
         for number, (first, last, state) in enumerate(self.states if len(self.attributes.groups) else ()):
-            if state.kind == LEASED:
+            if state.kind == LEASED and not is_sqs_owner(state.consumer):
                 self._lock_groups(first, last)
             if number % STEP_ITEMS == 0:
                 yield
@@ -414,7 +415,7 @@ class InflightWindow:
                 self.lost_several.discard(state.consumer)
             if self.cancelled and not self.leases.records(state.consumer):
                 self.cancelled.discard(state.consumer)
-            if self.attributes.records:
+            if self.attributes.records and not is_sqs_owner(state.consumer):
                 self._unlock_groups(first, last)
         elif state.kind == RETURNED:
             if not self.attributes:
@@ -441,7 +442,7 @@ class InflightWindow:
                 self.ready_bytes += self.attributes.sizes.bytes_within(first, last)
         else:
             self._add_deadline(first, state.until_ms)
-            if state.kind == LEASED and self.attributes.records:
+            if state.kind == LEASED and self.attributes.records and not is_sqs_owner(state.consumer):
                 self._lock_groups(first, last)
 
     def _lock_groups(self, first: int, last: int) -> None:

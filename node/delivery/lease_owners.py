@@ -2,6 +2,8 @@
 
 - A connection owner, `node.incarnation.number`, is an attached consumer. Its leases end with its connection.
 - An anonymous owner, `pull.<request id>`, is one receive request. Its leases end only at their deadline.
+- An SQS owner, `sqs.<request id>`, is an anonymous owner with the rules in node/delivery/visibility.py. It needs
+  feature level 7.
 - A node owner, `node.<node>.<incarnation>.<request id>`, is one receive request whose leases have no deadline.
   They end when they are settled, or when the node restarts or dies.
 """
@@ -10,6 +12,7 @@ from __future__ import annotations
 
 _ANONYMOUS = "pull."
 _NODE = "node."
+_SQS = "sqs."
 
 COUNTED_REQUEST = "counted:"
 """Prefix of a receive request id whose lease timeouts all count toward `max_deliveries`, as in SQS. Its records
@@ -27,12 +30,20 @@ def anonymous_owner(request_id: str) -> str:
     return _ANONYMOUS + request_id
 
 
+def sqs_owner(request_id: str) -> str:
+    return _SQS + request_id
+
+
+def is_sqs_owner(owner: str) -> bool:
+    return owner.startswith(_SQS)
+
+
 def node_owner(node: int, incarnation: int, request_id: str) -> str:
     return f"{_NODE}{node}.{incarnation}.{request_id}"
 
 
 def counts_every_timeout(owner: str) -> bool:
-    return owner.startswith(_ANONYMOUS + COUNTED_REQUEST)
+    return owner.startswith((_SQS, _ANONYMOUS + COUNTED_REQUEST))
 
 
 def is_connection(owner: str) -> bool:

@@ -1,16 +1,20 @@
 """Message groups, as in Amazon SQS FIFO queues: a lease starts at a group's oldest unsettled record, its head.
 
-A lease may also take the records that follow the head. The group is then locked until none of them is leased.
+A lease may also take the records that follow the head. The group is then locked until none of them is leased,
+unless an SQS client holds them: as on AWS, a requeued head can then be leased again at once.
 This index is derived from the attributes and states of unsettled records.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from node.structures.incremental_free import Garbage
+
+SCANNED_HEADS_MAX = 1_000
+"""How many requeued heads may be passed over to find one whose turn it is."""
 
 
 class MessageGroups:
@@ -74,3 +78,28 @@ class MessageGroups:
         self._waiting.clear()
         self._done.clear()
         self._leased.clear()
+
+
+class GroupTurns:
+    """Puts a group whose head was requeued behind the groups that are waiting, so that it cannot starve them."""
+
+    __slots__ = ("_due", "_turn")
+
+    def __init__(self) -> None:
+        self._turn = 0
+        self._due: dict[int, int] = {}  # by the offset of a requeued head
+
+    def next(self, heads: Iterable[tuple[int, bool]], count: int) -> int:
+        """Choose among `count` ready heads, given in delivery order as (offset, whether it was requeued)."""
+        if len(self._due) > count + SCANNED_HEADS_MAX:  # most of them were deleted meanwhile
+            self._due.clear()
+        passed: list[tuple[int, int]] = []
+        for offset, is_requeued in islice(heads, SCANNED_HEADS_MAX):
+            due = self._due.setdefault(offset, self._turn + count - 1) if is_requeued else 0
+            passed.append((due, offset))
+            if due <= self._turn:
+                break
+        _, offset = min(passed)
+        self._due.pop(offset, None)
+        self._turn += 1
+        return offset

@@ -39,7 +39,8 @@ from node.delivery.history import (
     History,
 )
 from node.delivery.inflight_window import InflightWindow
-from node.delivery.lease_owners import counts_every_timeout
+from node.delivery.lease_owners import counts_every_timeout, is_sqs_owner
+from node.delivery.message_groups import GroupTurns
 from node.delivery.record_state import (
     COUNTED,
     DEAD_LETTER_PENDING,
@@ -117,6 +118,8 @@ class SharedSubscription:
         """Records that the current command dead-lettered. The partition state moves them to the outbox."""
         self.dropped_now: Counter[str] = Counter()
         """Records that the current log entry discarded, by reason (node/delivery/discard_counts.py)."""
+        self.group_turns = GroupTurns()
+        """The leader's order of message groups for SQS receives. Not replicated."""
         self.garbage: list[Garbage] = []
         """Containers left by a purge, waiting to be freed incrementally. Not replicated."""
         self.history = History()
@@ -327,7 +330,7 @@ class SharedSubscription:
 
         def reject_run(first: int, last: int, state: RecordState) -> None:
             self.window.leave(first, last, state)
-            self._dead_letter_or_discard(first, last, state, REJECTED)
+            self.dead_letter_or_discard(first, last, state, REJECTED)
 
         return self._settle(items, reject_run)
 
@@ -490,7 +493,7 @@ class SharedSubscription:
             ((_, last, state),) = window.states.overlapping(expired[0], expired[0])
             last, cost = window.chunk(expired[0], min(last, expired[1]), budget - spent)
             window.leave(expired[0], last, state)
-            self._dead_letter_or_discard(expired[0], last, state, EXPIRED)
+            self.dead_letter_or_discard(expired[0], last, state, EXPIRED)
             records, spent = records + last - expired[0] + 1, spent + cost
         return records, spent
 
@@ -513,8 +516,9 @@ class SharedSubscription:
             and count_delivery
             and state.kind != DELAYED
             and state.deliveries - state.excused >= max_deliveries
+            and not is_sqs_owner(state.consumer)
         ):
-            self._dead_letter_or_discard(first, last, state, DELIVERIES)
+            self.dead_letter_or_discard(first, last, state, DELIVERIES)
             return
         self.has_requeued |= count_delivery
         self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
@@ -543,7 +547,7 @@ class SharedSubscription:
         state = state._replace(excused=state.excused + (not count_delivery), suspicion=state.suspicion + suspected)
         self.requeue(first, last, state, log_time_ms)
 
-    def _dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
+    def dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
         """Dead-letter or discard records according to the rules. Call `window.leave` first."""
         if self.rules.dead_letters if reason != EXPIRED else self.rules.expired_dead_letters:
             self.dead_letter(first, last, state, reason)

@@ -23,7 +23,7 @@ ENTRY_RANGES_MAX = 100
 
 SETTLE_COMMANDS = frozenset(
     {Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.RELEASE, Command.EXTEND, Command.REJECT}
-    | {Command.ACK_DELIVERED}
+    | {Command.ACK_DELIVERED, Command.SET_VISIBILITY}
 )
 """Commands that act on a list of leased offset ranges, and so can be split without changing their effect."""
 

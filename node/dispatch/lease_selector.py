@@ -81,13 +81,23 @@ class LeaseSelector:
         window = self._shared.window
         limit = min(limit, ranges_max)
         offsets: list[int] = []
-        while len(offsets) < limit and (chosen := self.choose(1, next_offset)):
+        while len(offsets) < limit and (chosen := self._choose_head(next_offset)):
             head = chosen[0][0]
             offsets.append(head)
             for offset in islice(window.followers(now_ms, head), limit - len(offsets)):
                 window.reserved.add(offset, offset)
                 offsets.append(offset)
         return normalize((offset, offset) for offset in offsets)
+
+    def _choose_head(self, next_offset: int) -> list[Range]:
+        window = self._shared.window
+        if window.ready.count < 2 or not len(window.attributes.groups):
+            return self.choose(1, next_offset)
+        offsets = (offset for first, last in window.ready for offset in range(first, last + 1))
+        heads = ((offset, window.runs(offset, offset)[0][2].deliveries > 0) for offset in offsets)
+        head = self._shared.group_turns.next(heads, window.ready.count)
+        window.ready.remove(head, head)
+        return self._reserve([(head, head)], 1)
 
     def _reserve(self, chosen: list[Range], budget: int) -> list[Range]:
         chosen = self._within_budget(chosen, budget)

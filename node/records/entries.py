@@ -209,6 +209,10 @@ class Command(IntEnum):
     """
     EXPIRE_IF_EMPTY = 120
     """(): mark the queue for deletion unless a record waits for delivery. Returns whether it is marked."""
+    SET_VISIBILITY = 271
+    """(subscription, items, hidden_ms): like EXTEND, or RETURN for 0, but also after the leases have ended."""
+    FORGET_DEDUP_IDS = 272
+    """(): forget a queue's deduplication ids."""
     ACK_DELIVERED = 190
     """(subscription, items): like ACK, for records that were delivered under any lease, even one that ended."""
 
@@ -276,7 +280,7 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.DEAD_LETTERS_ROUTED: ACCOUNTING_FEATURE,
     Command.TRIM_DEAD_LETTERS: EXTENDED_OPERATIONS_FEATURE,
     Command.REDRIVE_PASSED: EXTENDED_OPERATIONS_FEATURE,
-    Command.COUNT_DISCARDS: PARITY_FEATURE,
+    **dict.fromkeys(range(Command.COUNT_DISCARDS, Command.FORGET_DEDUP_IDS + 1), PARITY_FEATURE),
     Command.SETTINGS_BARRIER: EXTENDED_OPERATIONS_FEATURE,
     **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), EXTENDED_OPERATIONS_FEATURE),
 }

@@ -46,6 +46,10 @@ class DedupTable:
         self._order.append(entry)
         return None
 
+    def clear(self) -> None:
+        self._entries.clear()
+        self._order.clear()
+
     def original(self, dedup_id: str) -> tuple[int, str] | None:
         """Return the (offset, message id) of the record that holds an id, or None if it has been forgotten."""
         entry = self._entries.get(dedup_id)

@@ -96,6 +96,9 @@ class SessionQueues:
         self._guard.log("purge", key)
         return self._broker.queues.purge(key, leased, before, topic_id)
 
+    async def forget_dedup_ids(self, name: str) -> None:
+        await self._broker.queues.forget_dedup_ids(self._guard.key("read", name))
+
     def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
         """Start a redrive. The session sets `spec.namespace`."""
         guard, qualify = self._guard, self._guard.names.qualify

@@ -8,6 +8,7 @@ from node.delivery.discard_counts import DiscardCounts
 from node.delivery.subscription import SharedSubscription
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
+from node.state.dedup import DedupTable
 from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
 from node.state.stream import StreamState
@@ -26,6 +27,7 @@ class State(Protocol):
     topic_subscriptions: dict[str, TopicSubscription]
     subscriptions_changed: bool
     outbox: Outbox
+    dedup: DedupTable
     redrive: Redrive
     usage: QueueUsage
     discards: DiscardCounts

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from node.delivery import claim
+from node.delivery import claim, visibility
 from node.delivery.discard_counts import UNDECODABLE
+from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Settled
 from node.state.handlers.interface import State
@@ -23,6 +24,8 @@ def lease(
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
+    if is_sqs_owner(consumer):
+        visibility.dead_letter_exhausted(shared, ranges)
     grant = shared.lease_groups if whole_groups else shared.lease
     runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms)
     return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
@@ -105,6 +108,13 @@ def extend(
 ) -> Settled:
     shared = state.shared.get(subscription)
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
+
+
+def set_visibility(
+    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], hidden_ms: int
+) -> Settled:
+    shared = state.shared.get(subscription)
+    return visibility.set_visibility(shared, log_time_ms, items, hidden_ms) if shared else _all_lost(items)
 
 
 def reject(

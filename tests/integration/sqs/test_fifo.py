@@ -56,10 +56,10 @@ def test_receive_takes_a_whole_group_and_locks_it(queue):
     first, second, third = messages = queue.receive(3)
     assert bodies(messages) == ["a1", "a2", "a3"]
     assert bodies(queue.receive()) == ["b1", "b2"]
-    queue.hide(first, 0)
     queue.delete(second)
-    assert queue.receive() == []
     queue.delete(third)
+    assert queue.receive() == []
+    queue.hide(first, 0)
     assert bodies(queue.receive()) == ["a1", "a4"]
 
 

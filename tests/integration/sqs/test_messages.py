@@ -130,8 +130,7 @@ def test_visibility_and_late_delete(sqs, url):
     sqs.change_message_visibility(**old, VisibilityTimeout=1)
     (second,) = receive(sqs, url, WaitTimeSeconds=20)
     assert second["Attributes"] == first["Attributes"] | {"ApproximateReceiveCount": "2"}
-    assert error_code(sqs.change_message_visibility, **old, VisibilityTimeout=5) == "MessageNotInflight"
-    sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"], VisibilityTimeout=0)
+    sqs.change_message_visibility(**old, VisibilityTimeout=0)
     assert len(receive(sqs, url, VisibilityTimeout=0)) == 1
     sqs.delete_message(**old)
     sqs.delete_message(**old)
@@ -158,7 +157,7 @@ def test_batches_fail_by_entry(sqs, url):
     entries = [{"Id": body, "ReceiptHandle": handle} for body, handle in (handles | {"bad": "bad"}).items()]
     changes = [entry | {"VisibilityTimeout": 9} for entry in [*entries, {"Id": "stale", "ReceiptHandle": stale}]]
     changed = sqs.change_message_visibility_batch(QueueUrl=url, Entries=changes)
-    assert [entry["Id"] for entry in changed["Failed"]] == ["bad", "stale"]
+    assert [entry["Id"] for entry in changed["Failed"]] == ["bad"]
     deleted = sqs.delete_message_batch(QueueUrl=url, Entries=entries)
     assert [entry["Id"] for entry in deleted["Successful"]] == ["a", "b", "c"]
     assert len(sqs.change_message_visibility_batch(QueueUrl=url, Entries=changes)["Failed"]) == 5

@@ -54,6 +54,11 @@ def release(sqs, url, messages):
         sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=each["ReceiptHandle"], VisibilityTimeout=0)
 
 
+def finds_nothing(sqs, url):
+    """Poll once, which moves the messages that have reached `maxReceiveCount`."""
+    return "Messages" not in sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10, VisibilityTimeout=0)
+
+
 def backlog(sqs, url):
     names = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]
     return sum(map(int, sqs.get_queue_attributes(QueueUrl=url, AttributeNames=names)["Attributes"].values()))
@@ -94,7 +99,7 @@ def test_messages_move_after_max_receives_and_return_as_new_ones(sqs, name, suff
     third = receive(sqs, url, 3, visibility_s=1)
     assert [each["Attributes"]["ApproximateReceiveCount"] for each in third] == ["3"] * 3
 
-    wait_for(lambda: backlog(sqs, dead) == 3 and backlog(sqs, url) == 0)
+    wait_for(lambda: finds_nothing(sqs, url) and backlog(sqs, dead) == 3 and backlog(sqs, url) == 0)
     letters = receive(sqs, dead, 3)
     for letter, original in zip(letters, first, strict=True):
         system = letter["Attributes"]
@@ -206,7 +211,7 @@ def test_largest_message_moves_both_ways(sqs, name):
     (url, dead), body = pair(sqs, name), "x" * 1_048_576
     sqs.send_message(QueueUrl=url, MessageBody=body)
     receive(sqs, url, 1, visibility_s=0)
-    wait_for(lambda: backlog(sqs, dead))
+    wait_for(lambda: finds_nothing(sqs, url) and backlog(sqs, dead))
     sqs.start_message_move_task(SourceArn=arn(f"dead-{name}"))
     assert receive(sqs, url, 1)[0]["Body"] == body
 
@@ -235,7 +240,7 @@ def test_messages_stay_receivable_while_the_dead_letter_queue_is_missing(sqs, na
         release(sqs, url, [message])
         assert backlog(sqs, url) == 1
     create(sqs, f"dead-{name}{suffix}")
-    release(sqs, url, receive(sqs, url, 1))
+    wait_for(lambda: finds_nothing(sqs, url))
     assert receive(sqs, dead, 1)[0]["MessageId"] == message["MessageId"]
 
 

@@ -78,6 +78,7 @@ def test_subscription_keeps_its_dead_letter_settings(sqs, native, topic):
     policy = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]["RedrivePolicy"]
     assert json.loads(policy)["deadLetterTargetArn"].endswith(failed)
     receive(sqs, url, VisibilityTimeout=0)
+    assert "Messages" not in sqs.receive_message(QueueUrl=url)
     assert receive(sqs, failed)["Body"] == "one"
 
 

@@ -98,7 +98,7 @@ MUTANTS = (
         "what is rejected is gone",
         (),
         "A message that its consumer gives up does not reach the dead-letter queue.",
-        (edit(SharedSubscription._dead_letter_or_discard, ("if self.rules.dead_letters if", "if False if")),),
+        (edit(SharedSubscription.dead_letter_or_discard, ("if self.rules.dead_letters if", "if False if")),),
         Layer.QUEUES,
         workload="wishes",
     ),

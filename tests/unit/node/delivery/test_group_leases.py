@@ -78,9 +78,12 @@ def test_random_histories_keep_order_across_snapshots(seed):
         assert shared.window.ready.count == len({groups[offset] for offset in free})
         if not leased or rng.random() < 0.3:
             limit = rng.randint(1, 6)
-            order = list(dict.fromkeys(groups[offset] for offset in free))
-            expected = sorted(free, key=lambda offset: order.index(groups[offset]))[:limit]
-            assert receive(shared, now_ms, limit, now_ms, replica) == sorted(expected)
+            found = receive(shared, now_ms, limit, now_ms, replica)
+            assert len(found) == min(limit, len(free))
+            for group in {groups[offset] for offset in found}:
+                waiting = [offset for offset in free if groups[offset] == group]
+                taken = [offset for offset in found if groups[offset] == group]
+                assert taken == waiting[: len(taken)]
         else:
             offset, action = rng.choice(leased), rng.choice(["ack", "return_", "reject", "due", "drop", "trim"])
             for each in (shared, replica):
