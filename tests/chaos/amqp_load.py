@@ -1,12 +1,14 @@
 """The AMQP load of one round: a pika publisher with confirms and a consumer with acks for each node.
 
-AMQP does not confirm acks and its publishers are not idempotent, so duplicates are allowed. Losses are not.
+AMQP does not confirm acks, so a consumer may get a message again. The exchange therefore also routes to a stream,
+which must hold each message once and in its channel's order. Some messages go to that stream and to a full queue.
 """
 
 from __future__ import annotations
 
 import itertools
 import threading
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -14,7 +16,7 @@ import pika
 import trio
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.adapters.utils.connection_workflow import AMQPConnectorException
-from pika.exceptions import AMQPError
+from pika.exceptions import AMQPError, NackError
 
 from tests.chaos.events import Events
 
@@ -22,6 +24,9 @@ PAUSE_S = 0.05
 """Between two publishes of a client, and before it reconnects."""
 HEARTBEAT_S = 5
 PREFETCH = 10
+BURST = 5
+"""Messages without confirms that follow each confirmed one."""
+FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
@@ -29,15 +34,21 @@ class AmqpLoad:
     def __init__(self, name: str, events: Events) -> None:
         self.name = name
         """Of the queue, and of the direct exchange that routes to it."""
+        self.names = name, f"{name}-full", f"{name}-stream"
         self.confirmed: set[bytes] = set()
         self.acked: set[bytes] = set()
         self._sent: set[bytes] = set()
+        self._nacked: set[bytes] = set()
+        """Refused by the full queue, and so stored in the stream."""
+        self._streamed: list[bytes] = []
+        self._addresses: Sequence[str] = ()
         self._events = events
         self._numbers = itertools.count()
         self._stop_publishing, self._stop_consuming = threading.Event(), threading.Event()
         self._publishers_ended: list[trio.Event] = []
 
     def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
+        self._addresses = addresses
         for first in range(len(addresses)):
             rotated = [*addresses[first:], *addresses[:first]]
             self._publishers_ended.append(ended := trio.Event())
@@ -58,6 +69,21 @@ class AmqpLoad:
             self._events.break_promise(f"an AMQP consumer received {min(unknown)!r}, which was never published")
         if not self.confirmed:
             self._events.break_promise("no AMQP publish was confirmed")
+        tell("the stream is read")
+        done = threading.Event()
+        await self._run(partial(self._read_stream, done), self._addresses, done, trio.Event())
+        self._check_stream()
+
+    def _check_stream(self) -> None:
+        counts, latest = Counter(self._streamed), {}
+        if missing := (self.confirmed | self._nacked) - counts.keys():
+            self._events.break_promise(f"the AMQP stream lacks {min(missing)!r}, as one of {len(missing)}")
+        for body in self._streamed:
+            channel, number = map(int, body.split(b"/")[1:])
+            if counts[body] > 1 or number < latest.get(channel, 0):
+                self._events.break_promise(f"the AMQP stream has {body!r} twice or out of order")
+                return
+            latest[channel] = number
 
     async def _run(
         self,
@@ -87,17 +113,45 @@ class AmqpLoad:
         ) as connection:
             channel = connection.channel()
             channel.exchange_declare(self.name, durable=True)
-            channel.queue_declare(self.name, durable=True)
-            channel.queue_bind(self.name, self.name, "key")
+            arguments = {}, FULL, {"x-queue-type": "stream"}
+            for queue, each, keys in zip(self.names, arguments, (["key"], ["full"], ["key", "full"]), strict=True):
+                channel.queue_declare(queue, durable=True, arguments=each)
+                for key in keys:
+                    channel.queue_bind(queue, self.name, key)
             work(channel)
 
     def _publish(self, channel: BlockingChannel) -> None:
+        unconfirmed, first = channel.connection.channel(), next(self._numbers)
         channel.confirm_delivery()
-        while not self._stop_publishing.wait(PAUSE_S):
-            body = f"{self.name}/{next(self._numbers)}".encode()
+
+        def send(channel: BlockingChannel, key: str) -> bytes:
+            body = f"{self.name}/{2 * first + (channel is unconfirmed)}/{next(self._numbers)}".encode()
             self._sent.add(body)
-            channel.basic_publish(self.name, "key", body, PERSISTENT)
-            self.confirmed.add(body)
+            try:
+                channel.basic_publish(self.name, key, body, PERSISTENT)
+            except NackError:
+                if key != "full":
+                    raise
+                self._nacked.add(body)
+            return body
+
+        while not self._stop_publishing.wait(PAUSE_S):
+            for _ in range(BURST):
+                send(unconfirmed, "full")
+            send(channel, "full")
+            self.confirmed.add(send(channel, "key"))
+
+    def _read_stream(self, done: threading.Event, channel: BlockingChannel) -> None:
+        count = channel.queue_declare(self.names[2], passive=True).method.message_count
+        channel.basic_qos(prefetch_count=1_000)
+        self._streamed = []
+        for method, _, body in itertools.islice(
+            channel.consume(self.names[2], arguments={"x-stream-offset": 0}), count
+        ):
+            self._streamed.append(body)
+            channel.basic_ack(method.delivery_tag)
+        if len(self._streamed) == count:
+            done.set()
 
     def _consume(self, channel: BlockingChannel) -> None:
         channel.basic_qos(prefetch_count=PREFETCH)

@@ -136,9 +136,8 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.queue.name)
             await client.delete(world.wishes.name)
             await client.delete(world.wishes.dead_name)
-            await client.delete(world.amqp.name)
             await client.delete(world.kafka.name)
-            for name in (*world.sqs.names, world.redis.name):
+            for name in (*world.amqp.names, *world.sqs.names, world.redis.name):
                 await client.delete(name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)
