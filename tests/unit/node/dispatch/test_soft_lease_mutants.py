@@ -38,7 +38,7 @@ MUTANTS = (
         "uncommitted records are soft-leased",
         (),
         "The leader hands out messages that it may lose.",
-        (edit(DeliveryPolicy.grant, ("state.next_offset if softly else", "")),),
+        (edit(DeliveryPolicy._lease, ("state.next_offset if softly else", "")),),
     ),
     Mutant(
         "soft leases skip ReadIndex",
