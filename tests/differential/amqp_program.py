@@ -29,6 +29,7 @@ class Program:
         self._takes_turns = {queue for queue in self._work if self._random.random() < 0.3}
         """If these are quorum queues, they get high priorities, and nothing else that changes whose turn it is."""
         self._queue_of: dict[int, str] = {}
+        self._priority: dict[int, int | None] = {}
         self._expiring: set[int] = set()
         self._requeued: dict[str, int] = {}
         """By queue, the last message that was requeued since the queue was empty."""
@@ -100,6 +101,14 @@ class Program:
     def _has_short_ttl(self, queue: str) -> bool:
         return self._queues[queue].get("x-message-ttl") in SHORT_TTLS_MS
 
+    def _removes_bursts(self, queue: str) -> bool:
+        evicts = self._has_limit(queue) and self._queues[queue].get("x-overflow") != "reject-publish"
+        return evicts or self._has_short_ttl(queue)
+
+    def _have_one_priority(self, queue: str, numbers: list[int]) -> bool:
+        """RabbitMQ dead-letters messages of several priorities by priority, and Plait in their order."""
+        return "x-max-priority" not in self._queues[queue] or len({self._priority[n] for n in numbers}) == 1
+
     def _publish(self) -> Iterator[Step]:
         random = self._random
         target = random.choice([*self._work, "fanout"])
@@ -108,15 +117,12 @@ class Program:
         if all(self._has_turns(queue) for queue in queues if self._is_quorum(queue)):
             priorities += [5, 9, 10, 20, 200, 255]
         burst = random.choice([1, 1, 2, 4, 9])
-        if any(
-            self._has_limit(queue) and self._queues[queue].get("x-overflow") != "reject-publish"
-            for queue in queues
-        ):
-            # RabbitMQ evicts after each message and Plait after each batch, which can reorder dead letters.
+        if any(map(self._removes_bursts, queues)):  # the order of their dead letters would depend on batching
             priorities = [random.choice(priorities)]
             burst = 1 if any(map(self._has_turns, queues)) else burst
         sizes = random.choice([[3], [3, 4, 7, 12], [3, 12, 30, 900]])
         messages = [(next(self._numbers), random.choice(sizes), random.choice(priorities)) for _ in range(burst)]
+        self._priority.update((number, priority) for number, _, priority in messages)
         expiration = random.choice([None, None, None, "600000", "0"])
         if expiration == "0":  # RabbitMQ expires messages only at the head
             if any(self.ready[queue] or self._has_turns(queue) for queue in queues):
@@ -152,7 +158,9 @@ class Program:
         queue = self._queue_of[reader]
         if not numbers:
             return True
-        if self._expiring.intersection(numbers):
+        if self._expiring.intersection(numbers) or (
+            self._has_short_ttl(queue) and not self._have_one_priority(queue, numbers)
+        ):
             return False
         if self._is_quorum(queue):  # it requeues in the order of the requests, ahead of any priority
             if self._has_turns(queue) or numbers != sorted(numbers) or numbers[0] <= self._requeued.get(queue, 0):
@@ -166,6 +174,8 @@ class Program:
             held = list(self._oracle.readers[reader].unacked)
             numbers = self._random.choice([held, held[:2], [self._random.choice(held)]])
             action = self._random.choice(["ack", "reject", "requeue", "requeue"])
+            if action == "reject" and not self._have_one_priority(self._queue_of[reader], numbers):
+                numbers = numbers[:1]
             if action != "requeue" or self._may_requeue(reader, numbers):
                 yield "settle", reader, numbers, action
 

@@ -9,8 +9,10 @@ from __future__ import annotations
 import shutil
 import time
 import warnings
+from collections.abc import Iterator
 from contextlib import closing
-from itertools import count
+from itertools import count, takewhile
+from operator import eq
 
 import pytest
 
@@ -42,6 +44,16 @@ def ports(tmp_path_factory):
         assert "Traceback" not in plait.log.read_text()
 
 
+def differences(expected, actual, path: str = "") -> Iterator[str]:
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        for key in expected | actual:
+            yield from differences(expected.get(key), actual.get(key), f"{path}/{key}")
+    elif expected != actual:
+        same = sum(takewhile(bool, map(eq, expected, actual))) if isinstance(expected, list) and actual else 0
+        shown = [each[same:] if same else each for each in (expected, actual)]
+        yield f"{path}, after {same} equal items\n  RabbitMQ: {shown[0]}\n  Plait:    {shown[1]}"
+
+
 def disagreement(program: Program, clients: list[Client], quiet_s: float) -> list[str]:
     """Wait until both clients have seen the same, and nothing more happens. Otherwise, describe the difference."""
     deadline_s, agreed, since_s = time.monotonic() + AGREE_S, None, 0.0
@@ -51,8 +63,7 @@ def disagreement(program: Program, clients: list[Client], quiet_s: float) -> lis
         waiting = clients[0].unconfirmed or any(program.ready[queue] for queue in program.emptying)
         if expected != actual or waiting:
             if time.monotonic() > deadline_s:
-                differing = [key for key in expected if expected[key] != actual[key]] or ["ready"]
-                return [f"{key}\n  RabbitMQ: {expected[key]}\n  Plait:    {actual[key]}" for key in differing]
+                return list(differences(expected, actual)) or [f"both are stuck at {expected['ready']}"]
             agreed = None
             time.sleep(0.002)
         elif expected != agreed:
