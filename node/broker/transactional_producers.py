@@ -118,11 +118,10 @@ class TransactionalProducers:
         coordinator = self._coordinator(check_subscription_name(committer.group))
         if not offsets:
             return
-        commits = tuple(encode_commits(committer.group, offsets, 0))  # the time is set when the transaction ends
+        now_ms = coordinator.wall_ms()
+        commits = tuple(encode_commits(committer.group, offsets, now_ms))
         member, generation, instance = committer.member, committer.generation, committer.instance
-        command = StageGroupOffsets(
-            key.producer_id, key.epoch, member, commits, generation, instance, coordinator.wall_ms()
-        )
+        command = StageGroupOffsets(key.producer_id, key.epoch, member, commits, generation, instance, now_ms)
         await coordinator.replica.submit(encode_transaction_command(command)).wait()
 
     async def end(self, key: TransactionKey, committed: bool) -> None:

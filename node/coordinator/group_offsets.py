@@ -114,7 +114,7 @@ def apply_group_offsets(state: CoordinatorParts, payload: bytes) -> list[int] | 
     for commit in commits:
         state.positions.store(commit)
         if command.supersedes:
-            state.transactions.staged.supersede(commit, commit.log_time_ms)
+            state.transactions.staged.supersede(commit)
     state.positions.expire(command.log_time_ms, lambda name: _is_in_use(state, name))
     return None
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Any
 
 import cbor2
@@ -142,11 +143,11 @@ class StagedOffsets:
                 if command.committed and staged.epoch == command.epoch and self._is_current(commit):
                     self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
                     if command.supersedes and commit.annotations:
-                        self.supersede(commit, commit.log_time_ms - 1)
+                        self.supersede(commit, commit.log_time_ms)
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
 
-    def supersede(self, stored: CommitOffsets, until_ms: int) -> None:
-        """Unstage the offsets that Kafka producers staged by `until_ms` for the partitions of a stored commit.
+    def supersede(self, stored: CommitOffsets, before_ms: float = inf) -> None:
+        """Unstage the offsets that Kafka producers staged before `before_ms` for a stored commit's partitions.
 
         In Kafka, the offset that was sent last wins, not the one whose transaction commits last.
         """
@@ -154,7 +155,7 @@ class StagedOffsets:
 
         def is_affected(commit: CommitOffsets) -> bool:
             is_same = commit.subscription == stored.subscription and commit.topic_id == stored.topic_id
-            return is_same and bool(commit.annotations) and commit.log_time_ms <= until_ms
+            return is_same and bool(commit.annotations) and commit.log_time_ms < before_ms
 
         for staged in self._open.values():
             if not any(map(is_affected, staged.commits.values())):

@@ -166,19 +166,24 @@ def test_deleting_part_of_an_aborted_batch_does_not_reveal_the_rest(broker, admi
     assert read(broker, name) == [4, 5, 6, 7]
 
 
-def test_a_transaction_does_not_undo_a_later_commit(broker, admin, name):
+@pytest.mark.parametrize("later", ["consumer", "transaction"])
+def test_a_transaction_does_not_undo_a_later_commit(broker, admin, name, later):
     create(admin, name, {})
-    producer = producer_of(broker, name)
-    with consumer_of(broker, name) as consumer:
+
+    def stage(transactional_id, offset):
+        producer = producer_of(broker, transactional_id)
         producer.begin_transaction()
-        producer.send_offsets_to_transaction(
-            [TopicPartition(name, 0, 1)], consumer.consumer_group_metadata(), WAIT_S
-        )
-        consumer.commit(offsets=[TopicPartition(name, 0, 2)], asynchronous=False)
-    producer.commit_transaction(WAIT_S)
-    producer.begin_transaction()  # the next transaction waits until this one is applied everywhere
-    producer.produce(name, b"")
-    producer.commit_transaction(WAIT_S)
+        producer.send_offsets_to_transaction([TopicPartition(name, 0, offset)], group, WAIT_S)
+        return producer
+
+    with consumer_of(broker, name) as consumer:
+        group = consumer.consumer_group_metadata()
+        first = stage(name, 1)
+        if later == "consumer":
+            consumer.commit(offsets=[TopicPartition(name, 0, 2)], asynchronous=False)
+        else:
+            stage(f"{name}-later", 2).commit_transaction(WAIT_S)
+    first.commit_transaction(WAIT_S)
     assert committed(broker, name) == 2
 
 
