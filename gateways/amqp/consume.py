@@ -29,9 +29,8 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
     consumer: Consumer
     if found.kind == "topic":
         consumer = StreamConsumer(channel, method, name, found)
-    else:  # a quorum queue ignores the exclusive flag
-        exclusive = method.exclusive and not is_quorum(found.settings.get("attributes"))
-        consumer = QueueConsumer(channel, method, name, exclusive)
+    else:
+        consumer = QueueConsumer(channel, method, name, is_quorum(found.settings.get("attributes")))
     if "x-consumer-timeout" not in method.arguments:
         consumer.timeout_ms = declared_arguments(found.settings).get("x-consumer-timeout") or consumer.timeout_ms
     return consumer

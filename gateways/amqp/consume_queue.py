@@ -9,7 +9,7 @@ from typing import Any
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, ChannelState, all_done
 from gateways.amqp.consume_unacked import Item
-from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_DEFAULT, Consumer, Consumers, integer_argument
+from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_GROWN_MAX, Consumer, Consumers, integer_argument
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
@@ -25,9 +25,10 @@ WRITE_BYTES = 64 * 1024
 
 
 class QueueConsumer(Consumer):
-    def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str, exclusive: bool) -> None:
+    def __init__(self, channel: Channel, method: methods.BasicConsume, queue: str, is_quorum: bool) -> None:
         super().__init__(channel, method, queue)
-        self._exclusive = exclusive
+        self._is_quorum = is_quorum
+        self._exclusive = method.exclusive and not is_quorum  # a quorum queue ignores the flag
         self._has_own_timeout = CONSUMER_TIMEOUT in method.arguments
         self._priority = integer_argument(method.arguments, "x-priority", -(1 << 63), 0)
         self._attachment: Attachment | None = None
@@ -56,6 +57,10 @@ class QueueConsumer(Consumer):
             return
         while self._waiting and (room := self.room) > 0:
             self._write_some(attachment, room)
+        # The limit grows with what was written, so that a client that reads slowly does not reserve the queue.
+        if self.default_prefetch < min(2 * self.unacked, PREFETCH_GROWN_MAX) and not self._is_quorum:
+            self.default_prefetch = min(2 * self.default_prefetch, PREFETCH_GROWN_MAX)
+            self.on_prefetch_changed()
         paused = not (self.active and self.channel.session.delivering)
         if paused != self._paused:
             self._paused = paused
@@ -85,7 +90,7 @@ class QueueConsumer(Consumer):
 
     def _limit(self) -> int:
         limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
-        return min(filter(None, limits), default=PREFETCH_DEFAULT)
+        return min(filter(None, limits), default=self.default_prefetch)
 
     def _on_attached(self, attaching: Promise[Attachment]) -> None:
         self._attachment = attaching.value

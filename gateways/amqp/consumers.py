@@ -19,6 +19,8 @@ from replication.runtime.actor import Promise
 
 PREFETCH_DEFAULT = 2_000
 """The prefetch limit of a consumer that sets none, as for RabbitMQ's quorum queues."""
+PREFETCH_GROWN_MAX = 1_000_000
+"""How far that limit grows on a classic queue, where RabbitMQ has none."""
 CONSUMER_TIMEOUT = "x-consumer-timeout"
 CONSUMERS_MAX = 1_000
 """Maximum consumers per channel."""
@@ -33,6 +35,7 @@ class Consumer:
         self.no_ack = method.no_ack
         self.prefetch = consumers.prefetch
         """The limit that basic.qos set for this consumer, or 0."""
+        self.default_prefetch = PREFETCH_DEFAULT
         self.timeout_ms = integer_argument(method.arguments, CONSUMER_TIMEOUT, 0, consumers.timeout_ms)
         self.unacked = 0
         self.active = False
@@ -71,7 +74,7 @@ class Consumer:
         if self.no_ack:
             return PREFETCH_DEFAULT
         consumers = self.consumers
-        room = (self.prefetch or consumers.shared_prefetch or PREFETCH_DEFAULT) - self.unacked
+        room = (self.prefetch or consumers.shared_prefetch or self.default_prefetch) - self.unacked
         return min(room, consumers.shared_prefetch - consumers.held) if consumers.shared_prefetch else room
 
     def write(

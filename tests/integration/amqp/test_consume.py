@@ -55,6 +55,11 @@ def test_prefetch_limits_deliveries_until_they_are_acknowledged(channel):
     assert [(method.delivery_tag, method.routing_key) for method, _, _ in inbox.got[:2]] == [(1, "q"), (2, "q")]
 
 
+def test_a_consumer_without_a_prefetch_limit_gets_all_of_a_classic_queue_before_it_acks(channel):
+    fill(channel, 4_500)
+    assert Inbox(channel).wait(4_500) == list(range(4_500))
+
+
 def test_get_counts_the_remaining_messages(channel):
     fill(channel, 3)
     assert [channel.basic_get("q")[0].message_count for _ in range(3)] == [2, 1, 0]
