@@ -274,7 +274,7 @@ class QueueSettings:
     )
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
     attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
-    """What a gateway records about the declaration. The broker uses it only to scale AMQP priorities."""
+    """What a gateway records about the declaration. The broker takes RabbitMQ's queue rules from it."""
 
 
 Settings = TopicSettings | QueueSettings

@@ -1,7 +1,9 @@
 """Consuming on three nodes, with login, and from queues that native producers fill."""
 
 import asyncio
+import signal
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -9,6 +11,7 @@ import aio_pika
 import pika
 import pytest
 
+from node.routing.consumer_proxy import REATTACH_MS
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.amqp.test_consume import Inbox, drain, fill, ready
 
@@ -65,6 +68,21 @@ def test_a_leader_kill_is_invisible_to_a_consumer_on_a_follower(nodes):
         assert drain(connection.channel()) == []
     with other.native() as client:
         assert client.queue("q", create=False).describe().details["partitions_detail"][0]["backlog_records"] == 0
+
+
+@pytest.mark.verify
+def test_a_consumer_outlasts_a_long_loss_of_the_majority(nodes):
+    with nodes[0].connect() as connection:
+        channel = connection.channel()
+        fill(channel, 0)
+        inbox = Inbox(channel)
+        for node in nodes[1:]:
+            node.process.send_signal(signal.SIGSTOP)
+        time.sleep(REATTACH_MS / 1_000 + 10)
+        for node in nodes[1:]:
+            node.process.send_signal(signal.SIGCONT)
+        channel.basic_publish("", "q", b"7")
+        assert inbox.wait(1) == [7]
 
 
 @pytest.mark.verify

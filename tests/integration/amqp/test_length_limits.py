@@ -1,4 +1,7 @@
-"""x-max-length and x-max-length-bytes. The expected outcomes are those of RabbitMQ 4.2."""
+"""x-max-length and x-max-length-bytes. The expected outcomes are those of RabbitMQ 4.2.
+
+There, a burst overshoots a quorum queue's limit further, and a full dead-letter queue drops dead letters.
+"""
 
 import pika
 import pytest
