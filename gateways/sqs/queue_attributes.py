@@ -99,6 +99,12 @@ async def parse_attributes(request: Request, queue: SqsQueue, given: Mapping[str
             )
     if values.pop("FifoQueue", "true") != "true":
         raise invalid_value("FifoQueue", "Modifying queue type is not supported")
+    if values.get(_KMS_KEY) and values.get(_SSE) == "true":
+        raise AwsError(
+            "InvalidAttributeName",
+            "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or "
+            "SQS SSE.",
+        )
     policy = values.get(REDRIVE_POLICY)
     return Attributes(values, {} if policy is None else await redrive_settings(request, queue.name, policy))
 

@@ -193,6 +193,9 @@ def test_each_kind_of_encryption_replaces_the_other(sqs, name, url):
     ]:
         sqs.set_queue_attributes(QueueUrl=url, Attributes=given)
         assert attributes(sqs, url, *names) == expected
+    assert (
+        code(sqs.set_queue_attributes, QueueUrl=url, Attributes={sse: "true", key: "k"}) == "InvalidAttributeName"
+    )
 
 
 def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):
