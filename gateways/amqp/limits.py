@@ -15,6 +15,8 @@ LOGIN_BYTES_MAX: Final = 16 * 1024
 """Maximum input before the connection is open."""
 HELD_BYTES_MAX: Final = 8 * 1024 * 1024
 """Bytes of waiting commands and uncommitted publishes per connection above which reading pauses."""
+RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Responses that may wait behind unread deliveries before reading pauses. A busy consumer can still publish."""
 PARTIAL_BYTES_MAX: Final = 48 * 1024 * 1024
 """Maximum bytes of incomplete messages per connection, in addition to one message of the maximum size."""
 TRANSACTION_BYTES_MAX: Final = 128 * 1024 * 1024

@@ -12,7 +12,15 @@ from gateways.amqp import frames, handshake, methods
 from gateways.amqp.channel import Channel, Handlers, all_done
 from gateways.amqp.codec import Method, encode_method
 from gateways.amqp.errors import AmqpError, Code, translate
-from gateways.amqp.limits import CHANNELS_MAX, FINISH_S, FRAME_BYTES_MAX, HELD_BYTES_MAX, LOGIN_BYTES_MAX, TICK_S
+from gateways.amqp.limits import (
+    CHANNELS_MAX,
+    FINISH_S,
+    FRAME_BYTES_MAX,
+    HELD_BYTES_MAX,
+    LOGIN_BYTES_MAX,
+    RESPONSE_BYTES_MAX,
+    TICK_S,
+)
 from gateways.amqp.parser import Command, CommandParser
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Driver
@@ -93,6 +101,7 @@ class Session:
         self._channels: dict[int, Channel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
         self._held_bytes = 0
+        self._output_bytes_max = 0
         self._exclusive: trio.CancelScope | None = None
         self._blocked: dict[object, None] = {}
         self._draining = False
@@ -128,6 +137,8 @@ class Session:
         except Exception as error:  # `explain` logs a bug, which closes only this connection
             self._parse_error = self.explain(error)
         self.proceed()
+        if self.write_buffer.full:
+            self._adjust()
 
     def proceed(self) -> None:
         commands, channels = self._commands, self._channels
@@ -309,13 +320,15 @@ class Session:
         delivering = not (self.write_buffer.full or self._draining)
         if delivering != self.delivering:
             self.delivering = delivering
+            self._output_bytes_max = self.write_buffer.size_bytes + RESPONSE_BYTES_MAX
             for channel in list(self._channels.values()):
                 try:
                     channel.set_delivering(self.delivering)
                 except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
                     self.fail(error)
+        is_unread = self.write_buffer.full and self.write_buffer.size_bytes > self._output_bytes_max
         self.reading_paused = (
-            not self.delivering or self._exclusive is not None or self._held_bytes > HELD_BYTES_MAX
+            is_unread or self._draining or self._exclusive is not None or self._held_bytes > HELD_BYTES_MAX
         )
         if not self.reading_paused:
             self._driver.reading_resumed()

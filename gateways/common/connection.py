@@ -45,6 +45,7 @@ class ConnectionOwner(Protocol):
     limits: ListenerLimits
     counters: ListenerCounters
     tls_scheme: ClassVar[str]
+    allows_slow_readers: ClassVar[bool]
 
     def new_session(self, connection: Connection) -> Session: ...
 
@@ -64,6 +65,7 @@ class Connection:
         "_owner",
         "_reader_wake",
         "_reading",
+        "_sending",
         "_session",
         "_silent_checks",
         "_stream",
@@ -83,6 +85,7 @@ class Connection:
         self._owner = owner
         self._session: Session | None = None
         self._reading = trio.CancelScope()
+        self._sending = trio.CancelScope()
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
         self._writer_idle = False
@@ -321,8 +324,10 @@ class Connection:
                     self._throttled_until_ns = 0
             elif session.reading_paused:
                 self._reader_wake = trio.Event()
+                self._time_sending()
                 await self._reader_wake.wait()
                 self._reader_wake = None
+                self._time_sending()
             else:
                 return
 
@@ -379,8 +384,18 @@ class Connection:
             connection_scope.cancel()
 
     async def _send(self, data: bytes | bytearray | memoryview) -> None:
-        with trio.fail_after(self._owner.limits.send_stall_s):
+        with trio.CancelScope() as self._sending:
+            self._time_sending()
             await self._stream.send_all(data)
+        if self._sending.cancelled_caught:
+            raise trio.TooSlowError
+
+    def _time_sending(self) -> None:
+        """If slow readers are allowed, a write times out only while both sides may wait for each other."""
+        if self._owner.allows_slow_readers and not (self._session and self._session.reading_paused):
+            self._sending.relative_deadline = math.inf
+        elif self._sending.relative_deadline == math.inf:
+            self._sending.relative_deadline = self._owner.limits.send_stall_s
 
     async def _linger(self) -> None:
         """Half-close and discard input briefly, so that a client that is still sending sees the final error."""

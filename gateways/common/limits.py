@@ -15,13 +15,15 @@ HANDSHAKE_TIMEOUT_S = 10.0
 FRAME_STALL_S = 30.0
 """Silence allowed in the middle of a frame before the connection is closed with `timed_out`."""
 WRITE_BUFFER_BYTES_HIGH = 4 * 1024 * 1024
-"""High watermark of the write buffer, above which deliveries and reading pause."""
+"""High watermark of the write buffer, above which deliveries and new requests pause."""
 WRITE_BUFFER_BYTES_LOW = 1 * 1024 * 1024
-"""Low watermark of the write buffer, below which deliveries and reading resume."""
+"""Low watermark of the write buffer, below which they resume."""
 INPUT_BYTES_MAX = 256 * 1024 * 1024
 """Maximum bytes of partial frames on all connections. The one that exceeds it is closed with `limit_reached`."""
 SEND_STALL_S = 30.0
-"""Timeout for one socket write. A client that reads too slowly to meet it is disconnected."""
+"""Timeout for one socket write. A client that reads too slowly to meet it is disconnected; see also
+`Listener.allows_slow_readers`.
+"""
 SHUTDOWN_FLUSH_S = 5.0
 """Time allowed for flushing output to clients at shutdown."""
 

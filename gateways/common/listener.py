@@ -37,6 +37,8 @@ class Listener(ABC):
     tls_scheme: ClassVar[str]
     handshake: ClassVar[str]
     """The name of the protocol's first request, for error messages."""
+    allows_slow_readers: ClassVar[bool] = False
+    """Whether a client may leave output unread for any time, as long as the session still reads its input."""
 
     def __init__(
         self, env: Environment, host: str, port: int, limits: ListenerLimits, counters: ListenerCounters

@@ -61,6 +61,8 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._states: dict[object, Any] = {}
         self._dispatching = self._finishing = False
         self._pauses = 0
+        self._dismissed = False
+        """Whether the broker, not the client, ended the connection."""
 
     # called by the driver
 
@@ -140,6 +142,7 @@ class PipelinedSession(ABC, Generic[W, R]):
     def disconnect(self, reason: str = "") -> None:
         """Flush the output and close the socket. A reason is logged."""
         if not self.closing:
+            self._dismissed = True
             if reason:
                 log = structlog.get_logger(self.LOGGER)
                 log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
@@ -154,18 +157,20 @@ class PipelinedSession(ABC, Generic[W, R]):
         """Return whether a waiting request must run even if the client has closed the connection meanwhile."""
         return False
 
+    def _is_input_full(self) -> bool:
+        requests = len(self._waiting) + len(self._running)
+        return self._held_bytes > self.HELD_BYTES_MAX or requests > (self.REQUESTS_MAX if self.established else 0)
+
     def _adjust(self) -> None:
         """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
         if self.closing:
             return
         was_paused = self.reading_paused
         self.reading_paused = (
-            self.write_buffer.full
-            or self._finishing
+            self._finishing
             or self._pauses > 0
             or (bool(self._waiting) and self._holds_write())
-            or self._held_bytes > self.HELD_BYTES_MAX
-            or len(self._waiting) + len(self._running) > (self.REQUESTS_MAX if self.established else 0)
+            or self._is_input_full()
         )
         if was_paused and not self.reading_paused:
             self.driver.reading_resumed()

@@ -21,6 +21,7 @@ class KafkaGateway(Listener):
     logger_name = "plait.gateways.kafka"
     tls_scheme = "security.protocol=SSL"
     handshake = "request or SASL login"
+    allows_slow_readers = True
 
     def __init__(
         self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits, options: KafkaOptions

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import structlog
+
+from cluster.model.topic_settings import TopicSettings
 from gateways.redis.arguments import integer
 from gateways.redis.errors import RedisError, text
 from gateways.redis.group_access import GroupAccess
@@ -10,7 +13,10 @@ from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_ids import parse_id, parse_range_start
 from gateways.redis.table import Command, Handlers
+from node.broker import TopicView
 from node.broker.stream_groups import StreamGroupHandle
+
+_logger = structlog.get_logger("plait.gateways.redis")
 
 NO_KEY = (
     "ERR The XGROUP subcommand requires the key to exist. "
@@ -30,7 +36,25 @@ async def create(request: Request) -> Reply:
         raise
     if not await _access(request).run(lambda group: group.create(last_id, entries_read), create=make_stream):
         raise RedisError("BUSYGROUP Consumer Group name already exists")
+    _warn_of_retention(Keys(request.session).cached(args[2]), args[3])
     return OK
+
+
+def _warn_of_retention(stream: TopicView | None, group: bytes) -> None:
+    """Redis removes an entry only when told to, and the protocol has no warnings."""
+    if stream is None or not isinstance(settings := stream.settings, TopicSettings):
+        return
+    limits = {"retention_ms": settings.retention_ms, "retention_bytes": settings.retention_bytes}
+    removers = {name: limit for name, limit in limits.items() if limit and settings.cleanup != "compact"}
+    if removers or settings.cleanup != "delete":
+        _logger.warning(
+            "a Redis group reads a topic that removes entries, even unread and pending ones",
+            topic=stream.name,
+            group=text(group),
+            cleanup=settings.cleanup,
+            fix="plait topic set TOPIC retention_ms=none retention_bytes=none cleanup=delete",
+            **removers,
+        )
 
 
 async def set_id(request: Request) -> Reply:

@@ -16,6 +16,8 @@ HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes of unanswered commands per connection above which reading pauses."""
 COMMANDS_MAX: Final = 4_096
 """Unanswered commands per connection above which reading pauses."""
+UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
+"""Unread replies of all connections above which a pipeline waits for its client to read."""
 MESSAGE_CHARACTERS_MAX: Final = 2_000
 """Maximum length of an error reply."""
 NAME_BYTES_MAX: Final = 1_024

@@ -22,6 +22,7 @@ class RedisGateway(Listener):
     logger_name = "plait.gateways.redis"
     tls_scheme = "rediss://"
     handshake = "command or login"
+    allows_slow_readers = True
 
     def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
         super().__init__(env, host, port, limits, ListenerCounters())

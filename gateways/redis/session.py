@@ -52,6 +52,8 @@ class Context:
     counters: Counters = field(default_factory=Counters)
     sessions: dict[int, Session] = field(default_factory=dict)
     states: dict[object, Any] = field(default_factory=dict)
+    unread_bytes: int = 0
+    """The output that waits in full write buffers."""
 
 
 class Request:
@@ -122,6 +124,10 @@ class Session(PipelinedSession[Parsed, Request]):
         """Pushes that follow the next reply."""
         self._protocol_error: RedisError | None = None
         """Sent after the replies to the commands before it."""
+        self._unread_bytes = 0
+        """This connection's share of `Context.unread_bytes`."""
+        self._client_left = False
+        self.commands_started = 0
         context.sessions[number] = self
         self.log_out()
 
@@ -157,27 +163,41 @@ class Session(PipelinedSession[Parsed, Request]):
                 while running and (output := running[0].output) is not None:
                     request = running.popleft()
                     self._held_bytes -= request.size_bytes
-                    if not self.replies_to_drop or request.pushed:
+                    if (not self.replies_to_drop or request.pushed) and not self._client_left:
                         self.write_buffer.append((output,))
                     if self.replies_to_drop:
                         self.replies_to_drop -= 1
                     if self.deferred:
                         self.write_buffer.append((bytes(self.deferred),))
                         self.deferred.clear()
-                if not waiting or self._finishing or self.write_buffer.full or not self._start_next():
+                if not waiting or self._finishing or (self.write_buffer.full and not self._may_overfill()):
+                    break
+                if not self._start_next():
                     break
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
             self.driver.on_internal_error(error)
             self.disconnect()
         finally:
             self._dispatching = False
-        if not running:
+        if self._unread_bytes:
+            self._count_unread()
+        if self._client_left and (self.blocked or not running):
+            self.disconnect()
+        elif not running:
             if self._finishing:
                 self.disconnect()
             elif self._protocol_error and not waiting:
                 self.push(self.error_reply(self._protocol_error))
                 self.disconnect()
         self._adjust()
+
+    def close(self) -> None:
+        """Redis would have run the commands that it has received, so they outlive a client that leaves."""
+        if self._waiting and self.established and not (self._dismissed or self.blocked):
+            self._client_left = True
+            self.proceed()
+        else:
+            super().close()
 
     def finish(self, error: PlaitError) -> None:
         self._finishing = True
@@ -264,9 +284,23 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def _release(self) -> None:
         del self.context.sessions[self.number]
+        self.context.unread_bytes -= self._unread_bytes
+        self._unread_bytes = 0
         self._parser = Parser()
         self.transaction = None
         self.clear_states()
+
+    def _may_overfill(self) -> bool:
+        """A client may write a whole pipeline before it reads, and would wait forever for the broker to read."""
+        if self._client_left:
+            return True
+        self._count_unread()
+        return self._is_input_full() and self.context.unread_bytes < limits.UNREAD_BYTES_MAX
+
+    def _count_unread(self) -> None:
+        unread_bytes = self.write_buffer.size_bytes if self.write_buffer.full and not self.closing else 0
+        self.context.unread_bytes += unread_bytes - self._unread_bytes
+        self._unread_bytes = unread_bytes
 
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
@@ -286,6 +320,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._waiting.popleft()
         self._running.append(request)
         self.last_command = command.name
+        self.commands_started += 1
         if self.transaction is not None and command.name not in NEVER_QUEUED:
             self._reply(request, QUEUED)
         else:

@@ -13,7 +13,7 @@ from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply, Several, encode
-from gateways.redis.session import Request
+from gateways.redis.session import Request, Session
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
@@ -24,6 +24,8 @@ REPLY_BYTES_MAX = 128 << 20
 """Maximum size of a reply. A larger range is an error, and XREAD returns the entries up to this size."""
 POLL_MS = 10_000
 """The longest wait at a leader. The next request then checks that it still leads."""
+CONSECUTIVE_NS = 20_000_000
+"""The longest pause between two blocking reads for which the second continues where the first ended."""
 ALL = (1 << 63) - 1
 _GROUP_OPTIONS = {b"GROUP": 2, b"NOACK": 0, b"CLAIM": 1}
 
@@ -34,6 +36,8 @@ class _Reader:
     def __init__(self, request: Request) -> None:
         self.keys = Keys(request.session)
         self.left_bytes = REPLY_BYTES_MAX
+        self.reached_id = 0
+        """The last ID that `complete` encoded."""
         self._request = request
 
     async def describe(self, key: bytes) -> StreamInfo | None:
@@ -60,10 +64,11 @@ class _Reader:
             parts.append(encode(Several(map(entry_reply, page.entries)), 2))
             self.left_bytes -= len(parts[-1])
             found += len(page.entries)
+            if page.entries:
+                self.reached_id = page.entries[-1].id
             if not page.more or self.left_bytes < 0:
                 break
-            reached = page.entries[-1].id
-            first_id, last_id = (first_id, reached - 1) if reverse else (reached + 1, last_id)
+            first_id, last_id = (first_id, self.reached_id - 1) if reverse else (self.reached_id + 1, last_id)
             page = await self.page(key, first_id, last_id, count - found, reverse)
         return Encoded(b"".join((b"*%d\r\n" % found, *parts)))
 
@@ -98,21 +103,53 @@ class _Cursor:
     page: Page | None = None
 
 
+class _LastRead:
+    """Where a connection's last blocking read ended.
+
+    Redis answers a read and starts the next at one point in time, so a loop over `$` misses next to nothing. Here
+    both take requests to the leader, during which entries can be stored.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._next_ids: dict[bytes, int] = {}
+        self._command = self._ended_ns = 0
+
+    def save(self, cursors: list[_Cursor]) -> None:
+        self._next_ids = {cursor.key: cursor.first_id for cursor in cursors}
+        self._command, self._ended_ns = self._session.commands_started, self._session.env.clock.monotonic_ns()
+
+    def next_ids(self) -> dict[bytes, int]:
+        """Return the first unread ID by key, if the running command follows directly."""
+        session = self._session
+        is_soon = session.env.clock.monotonic_ns() - self._ended_ns <= CONSECUTIVE_NS
+        return self._next_ids if is_soon and session.commands_started == self._command + 1 else {}
+
+
 async def xread(request: Request) -> Reply:
     count, block_ms, keys, ids = _parse_read(request)
-    reader = _Reader(request)
+    reader, last_read = _Reader(request), request.session.state(_LastRead)
+    next_ids = last_read.next_ids()
     cursors = [await _open_cursor(reader, key, after, count) for key, after in zip(keys, ids, strict=True)]
-    reply = await _read_all(reader, cursors)
-    if reply or block_ms is None or not request.may_block:
-        return reply or NULL_ARRAY
+    if block_ms is None or not request.may_block:
+        return await _read_all(reader, cursors) or NULL_ARRAY
+    for cursor, after in zip(cursors, ids, strict=True):
+        if after == b"$":
+            cursor.first_id = min(cursor.first_id, next_ids.get(cursor.key, ID_MAX + 1))
+    reply = await _read_all(reader, cursors) or await _block(request, reader, cursors, block_ms)
+    last_read.save([cursor for cursor, after in zip(cursors, ids, strict=True) if after == b"$"])
+    return reply or NULL_ARRAY
+
+
+async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block_ms: int) -> Pairs:
     request.waits = True
     with trio.move_on_after(block_ms / 1_000 or math.inf) as timeout:
         async with trio.open_nursery() as nursery:
             for cursor in cursors:
                 nursery.start_soon(_wait, reader, cursor, nursery.cancel_scope)
     if timeout.cancelled_caught and not any(cursor.page for cursor in cursors):
-        return NULL_ARRAY
-    return await _read_all(reader, cursors) or NULL_ARRAY
+        return Pairs()
+    return await _read_all(reader, cursors)
 
 
 async def _open_cursor(reader: _Reader, key: bytes, after: bytes, count: int) -> _Cursor:
@@ -136,6 +173,7 @@ async def _read_all(reader: _Reader, cursors: list[_Cursor]) -> Pairs:
         if page is not None and page.entries:
             entries = await reader.complete(cursor.key, page, cursor.first_id, ID_MAX, cursor.count)
             reply.append((cursor.key, entries))
+            cursor.first_id = reader.reached_id + 1
             if reader.left_bytes < 0:
                 break
     return reply

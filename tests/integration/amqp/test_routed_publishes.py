@@ -138,3 +138,17 @@ def test_publishes_outlast_the_loss_of_a_majority(tmp_path):
             assert (
                 drain(connection.channel(), "first") == drain(connection.channel(), "second") == list(range(400))
             )
+
+
+def test_consumer_that_does_not_read_can_still_publish(broker, channel):
+    fanout(channel, results={})
+    channel.queue_declare("jobs")
+    for _ in range(2):
+        channel.basic_publish("", "jobs", bytes(15 << 20))
+    assert count(channel, "jobs") == 2
+    with RawClient(broker).open() as client:
+        client.send(Basic.Consume(queue="jobs"))
+        wait_until(lambda: count(channel, "jobs") < 2)
+        client.until(Basic.Deliver)
+        client.send(burst(range(300), 100_000))
+        wait_until(lambda: count(channel, "results") == 300)

@@ -67,7 +67,7 @@ def test_commands_wait_while_the_client_does_not_read():
     test = Scripted()
     test.session.receive(b"READ\nREAD\n")
     test.started[0].resolve(bytes(5 << 20))
-    assert (len(test.started), test.session.reading_paused) == (1, True)
+    assert (len(test.started), test.session.reading_paused) == (1, False)
     test.output()
     assert (len(test.started), test.session.reading_paused) == (2, False)
 

@@ -1,0 +1,87 @@
+"""Long pipelines, clients that leave early, and reads that follow each other."""
+
+import socket
+import struct
+import threading
+
+import pytest
+
+from tests.integration.amqp.broker import wait_until
+
+
+def test_pipeline_that_is_written_before_it_is_read_finishes(client, key):
+    value = bytes(200_000)
+    client.xadd(f"{key}-source", {"data": value})
+    pipeline = client.pipeline(transaction=False)
+    for _ in range(200):
+        pipeline.xadd(key, {"data": value}).xrange(f"{key}-source")
+    assert len(pipeline.execute()) == 400
+    assert client.xlen(key) == 200
+
+
+@pytest.mark.parametrize("reset", [False, True])
+def test_received_commands_run_after_the_client_has_left(broker, client, key, reset):
+    commands = b"".join(
+        b"XADD %s * n %d\r\nSET %s-last %d\r\n" % (key.encode(), n, key.encode(), n) for n in range(50)
+    )
+    with socket.create_connection(("127.0.0.1", broker.redis_port)) as raw:
+        raw.sendall(b"PING\r\n")
+        raw.recv(100)
+        raw.sendall(commands)
+        if reset:
+            raw.recv(1)
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    wait_until(lambda: client.get(f"{key}-last") == b"49")
+    assert [int(fields[b"n"]) for _, fields in client.xrange(key)] == list(range(50))
+
+
+def test_consecutive_reads_from_the_end_miss_nothing(broker, client, key):
+    client.xadd(key, {"n": "start"})
+    stop, added = threading.Event(), []
+
+    def add():
+        with broker.client() as writer:
+            while not stop.is_set():
+                added.append(writer.xadd(key, {"n": len(added)}))
+
+    reads = client.pipeline(transaction=False)
+    for _ in range(100):
+        reads.xread({key: "$"}, block=1)
+    (writer := threading.Thread(target=add)).start()
+    try:
+        replies = [*reads.xread({key: "$"}, block=20_000).execute()]
+    finally:
+        stop.set()
+        writer.join()
+    found = [entry_id for reply in replies for _, entries in reply or () for entry_id, _ in entries]
+    first = added.index(found[0])
+    assert found == added[first : first + len(found)]
+
+
+def test_read_from_the_end_skips_what_its_own_connection_added(client, key):
+    client.xadd(key, {"n": 0})
+    reads = client.pipeline(transaction=False).xread({key: "$"}, block=1).xadd(key, {"n": 1})
+    assert not reads.xread({key: "$"}, block=1).execute()[2]
+
+
+def test_group_on_a_topic_with_retention_logs_a_warning(broker, client, key):
+    with broker.native() as native:
+        native.topic(f"{key}-expiring")
+    for stream in (f"{key}-expiring", f"{key}-kept"):
+        client.xgroup_create(stream, "workers", mkstream=True)
+    (line,) = wait_until(
+        lambda: [each for each in broker.log.read_text().splitlines() if key in each and "removes entries" in each]
+    )
+    assert f"{key}-expiring" in line
+
+
+@pytest.mark.verify
+def test_subscriber_may_pause_for_longer_than_the_write_timeout(broker, client, key):
+    with client.pubsub(ignore_subscribe_messages=True) as subscriber:
+        subscriber.subscribe(key)
+        wait_until(lambda: client.pubsub_numsub(key)[0][1])
+        for _ in range(200):
+            client.publish(key, bytes(100_000))
+        threading.Event().wait(35)
+        assert client.publish(key, b"last") == 1
+        assert sum(1 for _, _ in zip(range(201), subscriber.listen(), strict=False)) == 201
