@@ -225,7 +225,7 @@ class PartitionLeader:
             self._claim(message)
         else:
             waiter: Waiter = message.promise.complete
-            if message.command[0] == Command.ACK:
+            if message.command[0] in (Command.ACK, Command.REJECT):
                 waiter = self._dispatcher.anticipate_ack(message.command[1], message.command[2], waiter)
             for command, on_result in self._dispatcher.soft.split_ack(message.command, waiter):
                 self.proposals.add(command, on_result)
