@@ -172,4 +172,4 @@ def test_names_that_level_5_logged_and_refused_are_refused_on_replay(command: Co
     harness.refused(command, errors.Unavailable)
     harness.value(RegisterNode(1, "n1", 6, 2, features=FEATURES))
     assert harness.changes(command)
-    assert harness.restored().features_used == FEATURES
+    assert harness.restored().features_used == 6
