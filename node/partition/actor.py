@@ -8,7 +8,6 @@ which processes every message in the mailbox.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -17,7 +16,6 @@ import trio
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
-from cluster.model.features import PARITY_FEATURE
 from cluster.model.topic_settings import QueueSettings, stamps_append_time
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
@@ -31,7 +29,7 @@ from node.partition.exporter import Exporter
 from node.partition.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
 from node.partition.importer import Importer
 from node.partition.leader import PartitionLeader
-from node.partition.length_limit import length_limit_of
+from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.log_cleaner import LogCleaner
 from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
 from node.partition.movers import Movers
@@ -116,6 +114,7 @@ class Partition(Actor):
         self.importer = Importer(self, context)
         self.tasks = context.tasks
         self.publishes.length.credit = lambda: self.policy.amqp_credit(self.dispatcher)
+        self.publishes.may_drop_from = context.dead_letters_may_be_dropped
         self.update_limits()
 
     def driven_by(self, group: Group) -> None:
@@ -135,13 +134,8 @@ class Partition(Actor):
 
     def update_limits(self) -> None:
         """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes."""
-        limits = limits_of(self.topic.settings, self._context.cluster_settings())
-        length = length_limit_of(self.topic.settings) if self._context.features() >= PARITY_FEATURE else None
-        self.publishes.length.limit = length
-        if length is not None and length.records is not None:
-            limits = replace(limits, backlog_records=None)
-        if length is not None and length.size_bytes is not None:
-            limits = replace(limits, backlog_bytes=None)
+        length = self.publishes.length.limit = length_limit_of(self.topic.settings, self._context.features())
+        limits = admission_limits(limits_of(self.topic.settings, self._context.cluster_settings()), length)
         if limits != self.admission.limits:
             self.admission.set_limits(limits, self._context.clock.monotonic_ns())
             if self.admission.waiting:

@@ -22,6 +22,7 @@ from node.records.validation import BatchValidator
 from node.state.routed_dead_letters import Route
 from plait.wire.dead_letters import Headers
 from plait.wire.errors import Unavailable
+from plait.wire.queue_arguments import dead_letters_at_most_once
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
 from replication.runtime.environment import Clock, Tasks
@@ -107,6 +108,12 @@ class PartitionContext:
         own = copy(self)
         own.tasks = ActorTasks(partition, self.tasks)
         return own
+
+    def dead_letters_may_be_dropped(self, group: int) -> bool:
+        """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""
+        router = self.dead_letter_router
+        source = self.topic(router.queue_name(group)) if router is not None else None
+        return source is not None and dead_letters_at_most_once(source.settings.attributes)
 
     def dead_letter_of(self, topic: Topic, subscription: str) -> str:
         """Return the dead-letter queue of a queue or shared subscription, or an empty string if it has none."""

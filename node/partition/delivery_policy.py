@@ -69,9 +69,10 @@ class DeliveryPolicy:
         if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
             state.shared[QUEUE_SUBSCRIPTION].selected = 0
         length = publishes.length
-        if length.limit is None:
+        if length.limit is None and not length.has_drops:
             return self._lease(dispatcher, publishes, state, settings)
-        commands = length.evict_requeued(min(max(self._offered_next, state.next_offset), publishes.leasable_next))
+        commands = length.pop_drops()
+        commands += length.evict_requeued(min(max(self._offered_next, state.next_offset), publishes.leasable_next))
         leases, soft = self._lease(dispatcher, publishes, state, settings)
         self._offered_next = publishes.leasable_next
         if (leases or soft) and length.credit():  # the consumers take more in the next turn

@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from cluster.admission.rates import NS_PER_MS
-from cluster.model.dead_letter_counts import counts_header, cycle_queues
+from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
 from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
@@ -32,7 +32,8 @@ from node.state.dead_letter_outbox import (
 from node.state.machine import PartitionState
 from node.state.routed_dead_letters import OutboxEntry, Route
 from plait.wire.batch import BatchBuilder, Record
-from plait.wire.errors import PlaitError
+from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.queue_arguments import keeps_unroutable_dead_letters
 from replication.runtime.actor import Promise
 
 BATCH_COPIES_MAX = 4_096
@@ -125,11 +126,17 @@ class ExchangeMover:
         """Return [first, last, targets, whether a cycle was cut] for as many records as fit in one batch."""
         choices: list[list[Any]] = []
         records = copies = size_bytes = 0
+        topic = self._context.topic(self._origin.queue)
+        waits = topic is not None and keeps_unroutable_dead_letters(topic.settings.attributes)
         for entry in entries:
             offset = entry.first
             while offset <= entry.last:
                 for record in await read_records(self._source, offset, min(entry.last, offset + MOVE_RECORDS)):
                     choice = self._targets(route, entry, record)
+                    if waits and choice == [[], False]:
+                        if choices:
+                            return choices
+                        raise Unavailable("a dead letter has no route; bind a queue to the dead-letter exchange")
                     if offset > entry.first and choices[-1][2:] == choice:
                         choices[-1][1] = offset
                     else:
@@ -144,8 +151,10 @@ class ExchangeMover:
 
     def _targets(self, route: Route, entry: OutboxEntry, record: Record) -> list[Any]:
         queue, headers = self._origin.queue, record.headers
-        matches = self._router.match(queue, route.exchange, routing_keys(headers, route), headers)
-        cycle = cycle_queues(death_counts(headers, route, queue, REASONS[entry.reason], entry.log_time_ms))
+        counts = death_counts(headers, route, queue, REASONS[entry.reason], entry.log_time_ms)
+        deaths = [(name, value.encode()) for name, value in first_and_last_deaths(counts).items()]
+        matches = self._router.match(queue, route.exchange, routing_keys(headers, route), [*headers, *deaths])
+        cycle = cycle_queues(counts)
         targets = sorted(each.groups[0] for each in matches if each.name not in cycle)
         return [targets, bool(matches) and not targets]
 

@@ -3,18 +3,23 @@
 A message is ready unless it is leased, delayed, locked or on its way out of the queue. The leader counts
 uncommitted batches as ready and its uncommitted leases and evictions as not, so a limit is exact under a burst.
 
-A rejecting queue checks each batch before it is proposed. An evicting queue stores everything, offers it to the
+A rejecting queue checks each batch before it is proposed. A batch of dead letters has a sequence number and cannot
+be split, so the queue stores it and drops those that do not fit.
+
+An evicting queue stores everything, offers it to the
 consumers, and then evicts from the head of the delivery order, whatever made it too long.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
-from itertools import groupby
+from itertools import groupby, repeat
 from typing import Any
 
+from cluster.admission.limits import PartitionLimits
+from cluster.model.features import PARITY_FEATURE
 from cluster.model.topic_settings import Overflow, QueueSettings, Settings
 from node.delivery.attributes import RecordAttributes
 from node.delivery.body_sizes import BodySizes
@@ -23,9 +28,9 @@ from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX, QueuedCommand
 from node.dispatch.lease_selector import LeaseSelector
 from node.records.entries import Command
-from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.structures.ranges import Range, extend, subtract
+from node.structures.ranges import Range, extend, normalize, subtract
+from node.structures.ranges import count as count_offsets
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchHeader, decompress_body
 from plait.wire.queue_arguments import ATTRIBUTE_PREFIX, is_quorum
@@ -57,9 +62,9 @@ class LengthLimit:
         )
 
 
-def length_limit_of(settings: Settings) -> LengthLimit | None:
+def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
     """Return the backlog limits that came from an AMQP declaration, with their current values."""
-    if not isinstance(settings, QueueSettings) or not settings.attributes or settings.overflow == "block":
+    if features < PARITY_FEATURE or not isinstance(settings, QueueSettings) or settings.overflow == "block":
         return None
 
     def limit(argument: str, setting: int | None) -> int | None:
@@ -76,6 +81,15 @@ def length_limit_of(settings: Settings) -> LengthLimit | None:
     return LengthLimit(records, size_bytes, settings.overflow, is_quorum(settings.attributes), expires_at_once)
 
 
+def admission_limits(limits: PartitionLimits, length: LengthLimit | None) -> PartitionLimits:
+    """Return `limits` without the backlog limits that `length` replaces."""
+    if length is not None and length.records is not None:
+        limits = replace(limits, backlog_records=None)
+    if length is not None and length.size_bytes is not None:
+        limits = replace(limits, backlog_bytes=None)
+    return limits
+
+
 class LengthLimiter:
     """Counts a queue partition's ready messages for its leader, and enforces its length limit."""
 
@@ -85,6 +99,7 @@ class LengthLimiter:
         self.credit: Callable[[], int] = lambda: 0
         """How many more messages the AMQP consumers can take now."""
         self._proposed = BodySizes()  # of uncommitted records
+        self._drops: list[QueuedCommand] = []
 
     @property
     def _shared(self) -> SharedSubscription:
@@ -120,25 +135,45 @@ class LengthLimiter:
             return [-(-len(batch) // header.count)] * header.count
         return [len(record.value or b"") for record in records_of(decompress_body(batch, header), header)]
 
-    def rejects(self, header: BatchHeader, sizes: Sequence[int], end: int) -> bool:
-        """Return whether RabbitMQ would reject any record of a batch that is to be stored at `end`."""
+    def rejected(self, count: int, sizes: Sequence[int], end: int) -> Iterator[int]:
+        """Yield the indexes of the records that RabbitMQ would reject, of a batch to be stored at `end`."""
         limit = self.limit
         if limit is None or limit.overflow != "refuse":
-            return False
+            return
         ready = self.ready_records(end)
-        credit = ready + header.count if limit.expires_at_once else self.credit()
-        waiting = max(0, ready - credit)
-        is_retried = header.count > 1 or header.producer_id >= OUTBOX_PRODUCERS  # a native batch, or dead letters
-        if is_retried and not waiting and limit.is_exceeded_by(header.count, sum(sizes)):
-            return False  # it could never fit, so it gets an empty queue to itself
-        delivered = min(max(0, credit - ready), header.count)
-        records, size_bytes = waiting + header.count - delivered, sum(sizes[delivered:])
-        if waiting:
-            size_bytes += self._ready_bytes(end) - self._head_bytes(credit, end)
-        if limit.is_quorum:  # it rejects only once it is over the limit
-            return limit.is_exceeded_by(records - 1, size_bytes - (sizes[-1] if sizes else 0))
-        # A message must fit even if a consumer would take it at once.
-        return limit.is_exceeded_by(max(1, records), max([size_bytes, *sizes[:delivered]]))
+        credit = ready + count if limit.expires_at_once else self.credit()
+        records, spare = max(0, ready - credit), credit - ready
+        size_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if records else 0
+        if not limit.is_exceeded_by(records + count, size_bytes + sum(sizes)):
+            return
+        for index, size in enumerate(sizes or repeat(0, count)):
+            # A classic queue needs room even if a consumer is idle. A quorum queue rejects once it is over.
+            if limit.is_exceeded_by(
+                *((records, size_bytes) if limit.is_quorum else (records + 1, size_bytes + size))
+            ):
+                yield index
+            elif spare > 0:
+                spare -= 1
+            else:
+                records, size_bytes = records + 1, size_bytes + size
+
+    def admits_oversized(self, count: int, sizes: Sequence[int], end: int) -> bool:
+        """Return whether a batch exceeds the limit by itself, and so gets the queue once no message waits."""
+        is_oversized = self.limit is not None and self.limit.is_exceeded_by(count, sum(sizes))
+        return is_oversized and self.ready_records(end) <= self.credit()
+
+    def drop(self, offsets: Iterable[int]) -> None:
+        """Withhold records that are being proposed. `pop_drops` returns the command that removes them."""
+        ranges = normalize((offset, offset) for offset in offsets)
+        for first, last in ranges:
+            self._shared.window.reserved.add(first, last)
+        if ranges:
+            self._drops.append(self._eviction(ranges, dead_letters=False))
+
+    def reset(self) -> None:
+        """Forget the drops that were not proposed, because leadership has ended."""
+        while self._drops:
+            self._drops.pop()[1](None)
 
     def _head_bytes(self, records: int, end: int) -> int:
         """Return the size of the next `records` ready records."""
@@ -188,6 +223,14 @@ class LengthLimiter:
         self._shared.has_requeued = False
         return self.evict(end)
 
+    @property
+    def has_drops(self) -> bool:
+        return bool(self._drops)
+
+    def pop_drops(self) -> list[QueuedCommand]:
+        drops, self._drops = self._drops, []
+        return drops
+
     def evict(self, end: int) -> list[QueuedCommand]:
         """Reserve the records by which the queue is too long, and return the commands that remove them."""
         if self.limit is None or not self.must_evict(end):
@@ -197,7 +240,7 @@ class LengthLimiter:
         commands: list[QueuedCommand] = []
         while len(commands) < EVICTIONS_PER_TURN_MAX:
             ranges: list[Range] = []
-            before, budget = records, ENTRY_RANGES_MAX
+            budget = ENTRY_RANGES_MAX
             while budget > 0 and limit.is_exceeded_by(records, size_bytes):
                 surplus = 1 if limit.records is None else max(1, records - limit.records)
                 if not (chosen := selector.choose(surplus, end, budget)):
@@ -208,12 +251,15 @@ class LengthLimiter:
                     extend(ranges, first, last)
             if not ranges:
                 break
-            shared.evicting += before - records
-            command = [Command.EVICT, QUEUE_SUBSCRIPTION, ranges, limit.overflow == "dead-letter"]
-            commands.append((command, partial(_on_evicted, shared, ranges)))
+            commands.append(self._eviction(ranges, dead_letters=limit.overflow == "dead-letter"))
         return commands
+
+    def _eviction(self, reserved: list[Range], *, dead_letters: bool) -> QueuedCommand:
+        self._shared.evicting += count_offsets(reserved)
+        command = [Command.EVICT, QUEUE_SUBSCRIPTION, reserved, dead_letters]
+        return command, partial(_on_evicted, self._shared, reserved)
 
 
 def _on_evicted(shared: SharedSubscription, ranges: list[Range], _: Any) -> None:
-    shared.evicting -= sum(last - first + 1 for first, last in ranges)
+    shared.evicting -= count_offsets(ranges)
     LeaseSelector(shared).release(ranges)

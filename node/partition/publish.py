@@ -24,7 +24,7 @@ from cluster.model.features import (
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
-from node.partition.length_limit import LengthLimiter
+from node.partition.length_limit import LengthLimit, LengthLimiter
 from node.partition.stream_ids import AppendRequest, IdAssigner
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
@@ -37,7 +37,7 @@ from node.records.delivery_options import (
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.records.stream_ids import ID_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
-from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
+from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
@@ -50,6 +50,8 @@ from replication.runtime.environment import Buffer
 
 PUBLISH_WAIT_MS = 25_000
 """Default and maximum time that a publish waits under backpressure before it is rejected."""
+ACCUMULATOR = "accumulator/"
+"""Part of the client name of batches that a node made of single messages, and splits if they are refused."""
 RECORDS_WITH_OPTIONS_MAX = 2_000_000
 """Maximum unacknowledged records per partition with delivery options, such as a delay, TTL or priority."""
 OPTION_CHANGES_MAX = 5_000
@@ -113,6 +115,8 @@ class Publish:
     """The records' delivery options combined with the queue's settings."""
     sizes: Sequence[int] = ()
     """The records' body sizes, if the queue limits the bytes of its ready messages."""
+    dropped: Sequence[int] = ()
+    """The indexes of dead letters that are stored only to be dropped, because the queue is full."""
     appends: AppendRequest | None = None
     """The stream appends that the batch holds. Those that get no ID are removed from it before it is proposed."""
 
@@ -150,6 +154,8 @@ class PublishHandler:
         self._by_forward_id: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
         self.length = LengthLimiter(state)
+        self.may_drop_from: Callable[[int], bool] = lambda group: False
+        """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
         self.proposed_next = state.next_offset  # the offset after the last proposed record
         self._unleasable: deque[int] = deque()  # by batch, the first offset that cannot be leased until applied
         self.proposals: list[tuple[Proposal, Publish]] = []
@@ -262,6 +268,7 @@ class PublishHandler:
 
     def reset(self, error: PlaitError, now_ns: int) -> None:
         """Reject every publish that has not been proposed, because leadership has ended."""
+        self.length.reset()
         waiting, self._waiting = self._waiting, {}
         for ticket, publish in waiting.items():
             self._admission.cancel(ticket)
@@ -369,7 +376,7 @@ class PublishHandler:
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return
-        if self.length.limit is not None and (error := self._check_length(publish, now_ns)) is not None:
+        if (limit := self.length.limit) and (error := self._check_length(publish, limit, now_ns)) is not None:
             self.on_failed(publish, error, now_ns)
             return
         if publish.appends is not None:
@@ -390,15 +397,22 @@ class PublishHandler:
         else:
             self._propose(publish)
 
-    def _check_length(self, publish: Publish, now_ns: int) -> PlaitError | None:
-        """Set `publish.sizes`. Return an error if the queue's length limit rejects the batch."""
+    def _check_length(self, publish: Publish, limit: LengthLimit, now_ns: int) -> PlaitError | None:
+        """Set `publish.sizes` and `dropped`. Return an error if the queue's length limit rejects the batch."""
         try:
             publish.sizes = self.length.measure(publish.batch, publish.header)
         except PlaitError as error:
             return error
-        if self.length.rejects(publish.header, publish.sizes, self.proposed_next):
-            return self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
-        return None
+        header, batch = publish.header, (publish.header.count, publish.sizes, self.proposed_next)
+        if header.producer_id >= ROUTED_PRODUCERS and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
+            if not limit.is_quorum:  # which takes such dead letters even if it is full
+                publish.dropped = list(self.length.rejected(*batch))
+            return None
+        if next(self.length.rejected(*batch), None) is None:
+            return None
+        if ACCUMULATOR not in publish.client and self.length.admits_oversized(*batch):  # or it would never fit
+            return None
+        return self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
@@ -446,6 +460,8 @@ class PublishHandler:
         attributes = self._attributes(publish)
         if publish.sizes:
             attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
+        if publish.dropped:
+            self.length.drop(self.proposed_next + index for index in publish.dropped)
         payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp)
         if publish.origin != NO_FORWARD_ID:
             self._by_forward_id[publish.origin] = publish

@@ -19,7 +19,8 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.features import PARITY_FEATURE
 from node.delivery.discard_counts import OVERFLOW
-from node.partition.publish import PUBLISH_WAIT_MS, Published
+from node.partition.length_limit import admission_limits, length_limit_of
+from node.partition.publish import ACCUMULATOR, PUBLISH_WAIT_MS, Published
 from node.records.entries import Command
 from node.routing.publish_forwarder import (
     NS_PER_MS,
@@ -127,7 +128,7 @@ class Accumulator(Actor):
         batch = builder.build()
         # A batch must not wait for room in a blocking queue that has room for a part of it.
         probes = len(copies) > 1 and self._blocks
-        client, wait_ms = f"accumulator/{self._group}", 0 if probes else PUBLISH_WAIT_MS
+        client, wait_ms = f"{ACCUMULATOR}{self._group}", 0 if probes else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), read_header(batch), client, self._sent_ns, wait_ms)
         if any(copy.flow for copy in copies):
             pending.on_stall = partial(self._on_stall, copies)
@@ -135,11 +136,12 @@ class Accumulator(Actor):
         pending.promise.then(partial(self._on_result, copies, probes))
 
     def _update_limits(self) -> None:
-        """Keep batches within the partition's limits, since admission would let a larger batch overshoot them."""
+        """Keep batches within the native limits, since admission would let a larger batch overshoot them."""
         catalogue = self._owner.catalogue
         self._version = catalogue.version
         self.topic = catalogue.topic_by_id(self.topic.topic_id) or self.topic
-        limits = limits_of(self.topic.settings, catalogue.settings)
+        length = length_limit_of(self.topic.settings, catalogue.features)
+        limits = admission_limits(limits_of(self.topic.settings, catalogue.settings), length)
         self._records_max = _least(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
         self._bytes_max = _least(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
         self._blocks = limits.overflow == "block"
@@ -199,7 +201,7 @@ class Accumulator(Actor):
             return 0
         reason = error.details.get("reason")
         if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
-            refused = copies + self._take_parts(lambda copy: copy.size_bytes >= copies[0].size_bytes)
+            refused = copies + self._take_parts(partial(_fits_no_better, copies[0]))
             self._count_dropped(sum(copy.flow is not None and copy.flow.unacknowledged for copy in refused))
             _reject(refused, error)
             return 0
@@ -268,6 +270,11 @@ def _reject(copies: list[Copy], error: Exception) -> None:
 
 def _least(per_batch: int, backlog: int | None, per_s: int | None) -> int:
     return min(per_batch, backlog or per_batch, per_s // RATE_BATCHES_PER_S + 1 if per_s else per_batch)
+
+
+def _fits_no_better(refused: Copy, copy: Copy) -> bool:
+    """A native limit counts a message's stored size, and an AMQP limit its body."""
+    return copy.size_bytes >= refused.size_bytes and len(copy.body or b"") >= len(refused.body or b"")
 
 
 def _part_may_fit(error: Exception, probed: bool) -> bool:

@@ -85,6 +85,8 @@ class Declaration:
     def settings(self) -> dict[str, Any]:
         """Return the settings of the queue or topic to create."""
         declared = {"durable": self.durable, **self.arguments}
+        if declared["x-queue-type"] == "quorum":
+            declared.setdefault("x-dead-letter-strategy", "at-most-once")
         settings = self._stream_settings() if self.kind == "topic" else self._queue_settings()
         return settings | {"attributes": {ATTRIBUTE_PREFIX + name: value for name, value in declared.items()}}
 
@@ -213,9 +215,20 @@ def is_quorum(attributes: Mapping[str, Any] | None) -> bool:
 
 def keeps_unroutable_dead_letters(attributes: Mapping[str, Any] | None) -> bool:
     """Return whether a queue was declared with what RabbitMQ needs for at-least-once dead-lettering."""
+    return _dead_letter_strategy(attributes) == "at-least-once"
+
+
+def dead_letters_at_most_once(attributes: Mapping[str, Any] | None) -> bool:
+    """Return whether a queue was certainly declared with RabbitMQ's default dead-letter strategy."""
+    return _dead_letter_strategy(attributes) == "at-most-once"
+
+
+def _dead_letter_strategy(attributes: Mapping[str, Any] | None) -> str | None:
+    """Return None for another protocol's queue, and for one whose strategy Plait 0.1 may have failed to record."""
     declared = declared_arguments({"attributes": attributes})
-    wanted = {"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"}
-    return wanted.items() <= declared.items()
+    if is_quorum(attributes) and declared.get("x-overflow") == "reject-publish":
+        return declared.get("x-dead-letter-strategy")
+    return "at-most-once" if "durable" in declared else None
 
 
 def priority_level(amqp_priority: int, max_priority: int, attributes: Mapping[str, Any] | None) -> int:

@@ -15,6 +15,13 @@ from tests.differential.amqp_client import Client
 
 STEPS = 30
 SHORT_TTLS_MS = (0, 2)
+DEAD_LETTER_QUEUES = (
+    {},
+    {},
+    {"x-max-length": 4},
+    {"x-max-length-bytes": 30, "x-overflow": "reject-publish"},
+    {"x-max-length": 2, "x-overflow": "reject-publish", "x-queue-type": "quorum"},
+)
 Step = tuple[Any, ...]
 
 
@@ -42,7 +49,7 @@ class Program:
         for queue in self._work:
             arguments = self._arguments(queue)
             if dead := arguments.get("x-dead-letter-routing-key"):
-                self._queues[dead] = self._random.choice([{}, {}, {"x-max-length": 4}])
+                self._queues[dead] = self._random.choice(DEAD_LETTER_QUEUES)
             self._queues[queue] = arguments
         yield from (("declare", *each) for each in self._queues.items())
         yield "bind", "fanout", self._bound

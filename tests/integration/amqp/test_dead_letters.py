@@ -125,3 +125,24 @@ def test_celery_native_delayed_delivery(broker, channel):
         assert countdown - 0.1 < time.monotonic() - start_s < countdown + 5
         assert body == b"%d" % countdown
         assert counts(properties) == [(delayed.level_name(level), "expired", 1) for level in levels]
+
+
+def test_at_least_once_keeps_a_dead_letter_until_it_has_a_route(broker, channel):
+    strategy = {"queue_type": "quorum", "overflow": "reject-publish", "dead_letter_strategy": "at-least-once"}
+    declare(channel, "jobs", "", "failed", **strategy)
+    channel.basic_publish("", "jobs", b"job")
+    reject(channel, "jobs")
+    with broker.native() as client:
+        wait_until(lambda: "has no route" in repr(client.queue("jobs").describe().details))
+    declare(channel, "failed")
+    assert get(channel, "failed")[2] == b"job"
+
+
+def test_a_headers_exchange_routes_by_the_reason_of_death(channel):
+    declare(channel, "jobs", "amq.headers")
+    declare(channel, "failed")
+    match = {"x-match": "all-with-x", "x-first-death-reason": "rejected", "x-last-death-queue": "jobs"}
+    channel.queue_bind("failed", "amq.headers", arguments=match)
+    channel.basic_publish("", "jobs", b"job")
+    reject(channel, "jobs")
+    assert get(channel, "failed")[2] == b"job"

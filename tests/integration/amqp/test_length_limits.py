@@ -1,6 +1,6 @@
 """x-max-length and x-max-length-bytes. The expected outcomes are those of RabbitMQ 4.2.
 
-There, a burst overshoots a quorum queue's limit further, and a full dead-letter queue drops dead letters.
+There, a burst overshoots a quorum queue's limit further.
 """
 
 import pika
@@ -125,10 +125,31 @@ def test_a_native_limit_still_counts_unacknowledged_messages(broker, channel):
         channel.basic_publish("", "q", b"1")
 
 
-def test_dead_letters_reach_a_rejecting_queue_whose_limit_is_smaller_than_their_batch(channel):
-    channel.queue_declare("dead", arguments={"x-max-length": 2} | REJECT)
+def test_a_full_dead_letter_queue_drops_and_counts_those_that_do_not_fit(broker, channel):
+    channel.queue_declare("dead", arguments={"x-max-length-bytes": 10} | REJECT)
     channel.queue_declare("q", arguments=DEAD_LETTERS)
-    burst(channel, [1] * 5)
+    burst(channel, [6, 6, 3, 3, 1])
     Inbox(channel).wait(5)
     channel.basic_nack(5, multiple=True, requeue=False)
-    assert Inbox(channel, "dead").wait(5) == [0, 1, 2, 3, 4]
+    with broker.native() as client:
+        wait_until(lambda: client.queue("dead").describe().discarded == {"overflow": 2})
+    assert numbers(channel, "dead") == [0, 2, 4]
+
+
+def test_at_least_once_dead_letters_wait_for_a_queue_that_is_smaller_than_their_batch(channel):
+    channel.queue_declare("dead", arguments={"x-max-length": 2} | REJECT)
+    strategy = {"x-dead-letter-strategy": "at-least-once"}
+    channel.queue_declare("q", durable=True, arguments=DEAD_LETTERS | QUORUM | REJECT | strategy)
+    burst(channel, [1] * 10)
+    Inbox(channel).wait(10)
+    for tag in (5, 10):
+        channel.basic_nack(tag, multiple=True, requeue=False)
+        wait_until(lambda: ready(channel, "dead"))
+    assert Inbox(channel, "dead").wait(10) == list(range(10))
+
+
+def test_a_native_batch_that_exceeds_the_limit_gets_an_empty_queue(broker, channel):
+    declare(channel, {"x-max-length": 2} | REJECT)
+    with broker.native() as client:
+        client.queue("q").publish_many([b"0", b"1", b"2"])
+    assert numbers(channel) == [0, 1, 2]
