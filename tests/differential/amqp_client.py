@@ -156,6 +156,8 @@ class Client:
         is_quorum = self.queues[queue].get("x-queue-type") == "quorum"
         count = headers.get("x-delivery-count", 0) if is_quorum else None
         deaths = [(each["reason"], each["count"]) for each in headers.get("x-death", ())]
-        own.received.append((int(body), method.redelivered, count, properties.expiration, deaths))
+        # Between quorum queues, RabbitMQ lets a dead letter keep its delivery count.
+        redelivery = None if is_quorum and deaths else (method.redelivered, count)
+        own.received.append((int(body), redelivery, properties.expiration, deaths))
         if not acked:
             own.unacked[int(body)] = method.delivery_tag

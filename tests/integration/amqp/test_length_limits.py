@@ -136,6 +136,14 @@ def test_a_full_dead_letter_queue_drops_and_counts_those_that_do_not_fit(broker,
     assert numbers(channel, "dead") == [0, 2, 4]
 
 
+def test_a_full_quorum_queue_still_takes_dead_letters(channel):
+    channel.queue_declare("dead", durable=True, arguments={"x-max-length": 1} | REJECT | QUORUM)
+    channel.queue_declare("q", arguments={"x-max-length": 0} | DEAD_LETTERS)
+    for number in range(5):
+        burst(channel, [1], number)
+        wait_until(lambda number=number: ready(channel, "dead") == number + 1)
+
+
 def test_at_least_once_dead_letters_wait_for_a_queue_that_is_smaller_than_their_batch(channel):
     channel.queue_declare("dead", arguments={"x-max-length": 2} | REJECT)
     strategy = {"x-dead-letter-strategy": "at-least-once"}
