@@ -25,7 +25,6 @@ class LeaseSelector:
 
     def __init__(self, shared: SharedSubscription) -> None:
         self._shared = shared
-        self.reset()
 
     @property
     def reserved_count(self) -> int:

@@ -333,6 +333,7 @@ def test_new_leader_selects_requeued_records_first() -> None:
     queue.return_(110, [(1, 2, 5)])
     assert LeaseSelector(queue).choose(2, 10) == [(2, 3)]  # reserved by the previous leader
     again = LeaseSelector(queue)
+    again.reset()
     assert again.available(12) == 6
     assert again.choose(10, 12) == [(2, 5), (10, 11)]
     assert again.reserved_count == 6

@@ -313,7 +313,7 @@ class Choices:
 
     def role_changes(self, a: int, b: int) -> None:
         self.promised.clear()
-        self.selector = LeaseSelector(self.shared)
+        self.selector.reset()
 
 
 CHOICES = (

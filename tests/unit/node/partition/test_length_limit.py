@@ -15,7 +15,7 @@ from node.dispatch.consumer import Consumer
 from node.partition import length_limit
 from node.partition.mailbox import ConsumersGone, Submit
 from node.partition.publish import ACCUMULATOR, Publish
-from node.records.entries import KIND_BATCH, Command, read_attributes
+from node.records.entries import KIND_BATCH, Command, decode_commands, read_attributes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
@@ -115,6 +115,22 @@ def test_drop_head_restores_both_limits_and_loses_nothing_uncounted(steps, kind,
     acked = sum(each.promise.value.records for each in acks if each.promise.value)
     discarded = sum(queue.state.discards.snapshot().get(QUEUE_SUBSCRIPTION, {}).values())
     assert len(ready) + queue.window.leased_count + acked + discarded == len(sizes)
+
+
+def test_eviction_keeps_the_reservations_of_uncommitted_leases():
+    queue = AmqpQueue({"x-max-length": 2})
+    queue.consume(1)
+    for _ in range(6):
+        queue.publish([1])
+    queue.commit()
+    assert (queue.window.leased_count, queue.ready()) == (1, [4, 5])
+    assert [first for _, first, _ in queue.held] == [0]
+    evicted = [each for entry in queue.group.log for each in commands_of(entry) if each[0] == Command.EVICT]
+    assert [each[2] for each in evicted] == [[[1, 1]], [[2, 2]], [[3, 3]]]
+
+
+def commands_of(entry):
+    return [] if entry.kind == KIND_BATCH else decode_commands(entry.payload)[1]
 
 
 def test_admission_counts_uncommitted_batches_leases_and_acks():
