@@ -22,7 +22,7 @@ def correlations(talk: Talk) -> list[int]:
 def test_wait_ms_is_passed_to_the_broker() -> None:
     talk = Talk()
     talk.session.receive(frame(messages.Publish(2, "orders", -1, wait_ms=250), batch()))
-    assert talk.broker.asked[0].arguments[-1] == 250
+    assert talk.broker.asked[0].arguments[4] == 250
 
 
 def test_publish_response_has_partition_and_offset() -> None:
@@ -32,7 +32,7 @@ def test_publish_response_has_partition_and_offset() -> None:
     assert talk.say(messages.Publish(2, "orders", -1), payload=sent) == [
         Ok(2, [2, 17, 1_000, 0, True], memoryview(b""))
     ]
-    name, partition, payload, client, wait_ms = talk.broker.asked[0].arguments
+    name, partition, payload, client, wait_ms, _ = talk.broker.asked[0].arguments
     assert wait_ms == -1
     assert (name, partition, bytes(payload), client) == ("orders", -1, sent, "native/1")
     assert isinstance(payload, memoryview)
