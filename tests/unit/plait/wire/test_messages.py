@@ -396,7 +396,7 @@ FIELDS = [
             "name": TEXT,
             "partition": PARTITION,
             "order": [("delivery", True), ("", False)],
-            "priority": [(9, True), (10, False)],
+            "priority": [(256, True), (257, False)],
             "offset": OFFSET,
             "limit": [(0, False), (1, True)],
             "state": [("", True), *((state, True) for state in browse.STATES), ("acked", False)],
