@@ -32,7 +32,13 @@ would_vote = elections._would_vote
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("layer", "seeds"),
-    [("groups", [0]), ("queues", [1]), pytest.param("groups", [1, 2], marks=pytest.mark.verify)],
+    [
+        ("groups", [0]),
+        ("queues", [1]),
+        ("gateways", [2]),
+        pytest.param("groups", [1, 2], marks=pytest.mark.verify),
+        pytest.param("gateways", [0, 1, 3], marks=pytest.mark.verify),
+    ],
 )
 def test_invariants_hold_and_runs_are_deterministic(layer: str, seeds: list[int]) -> None:
     batch = run_batch(layer, seeds, 1, twice=True, progress=lambda _: None)

@@ -36,6 +36,7 @@ class Nemesis:
             "slow links": self._slow_links,
             "cut": self._cut,
             "partition": self._partition,
+            "outage": self._outage,
             "one way": self._one_way,
             "bridge": self._bridge,
             "pause": self._pause,
@@ -135,6 +136,13 @@ class Nemesis:
         links = [(a, b) for a in here for b in names if b not in here]
         self._break(fault, links + [(b, a) for a, b in links])
         return bool(links)
+
+    def _outage(self, fault: PlannedFault, random: Random) -> bool:
+        """Cut off one node or all of them, for longer than a node searches for a leader."""
+        names = [box.name for box in self._world.machines]
+        cut_off = [self._victim(fault).name] if random.random() < 0.5 else names
+        self._break(fault, [(a, b) for a in names for b in names if a != b and (a in cut_off or b in cut_off)])
+        return True
 
     def _one_way(self, fault: PlannedFault, random: Random) -> bool:
         """A node can send and not hear, or hear and not send, to one other or to all."""

@@ -116,7 +116,7 @@ class Plan:
         return cls(found["seed"], found["layer"], Shape(**shape), faults)
 
 
-LAYERS = ("groups", "brokers", "fleets", "queues")
+LAYERS = ("groups", "brokers", "fleets", "queues", "gateways")
 """What can be simulated."""
 ALL = "all"
 """All of them, seed by seed."""
@@ -160,6 +160,7 @@ LONG_MS: Mapping[str, tuple[int, int]] = {
     "remove": (0, 0),
     "more partitions": (0, 0),
     "other replicas": (0, 0),
+    "outage": (5_200, 7_000),
 }
 """Kinds of faults, each with the least and the longest time that one lasts."""
 GROUP_KINDS = ("restored disk", "move", "grow", "shrink", "burst")
@@ -170,10 +171,11 @@ FLEET_KINDS = (
 )
 """What is done to a cluster whose nodes come and go: by its operator, for the most part."""
 ABSENT: Mapping[str, tuple[str, ...]] = {
-    "groups": (*CLIENT_KINDS, *FLEET_KINDS),
-    "brokers": (*GROUP_KINDS, *FLEET_KINDS),
-    "fleets": GROUP_KINDS,
-    "queues": (*GROUP_KINDS, *FLEET_KINDS),
+    "groups": (*CLIENT_KINDS, *FLEET_KINDS, "outage"),
+    "brokers": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
+    "fleets": (*GROUP_KINDS, "outage"),
+    "queues": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
+    "gateways": (*GROUP_KINDS, *FLEET_KINDS, *CLIENT_KINDS, "rot", "lost write", "misdirected write"),
 }
 """By layer, what cannot be done to it."""
 KINDS: Mapping[str, tuple[str, ...]] = {
@@ -194,6 +196,7 @@ SERVING_SHARE = 0.2
 """Of brokers, those that are asked to serve by rules."""
 WORKLOADS = ("wishes", "leases", "transactions", "redrives", "serving", "compaction", "wishes")
 """With which the seeds of the layer of queues take turns; messages that ask for something have the most rules."""
+GATEWAY_WORKLOADS = ("fanout", "lanes", "length limits", "visibility")
 OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
 _RARE = {"power cut everywhere": 0.4, "old disk": 0.4, "empty disk": 0.5, "rot": 0.7}
 """Weights of what should not be in every plan at full strength."""
@@ -203,7 +206,7 @@ def layer_of(layers: str, seed: int) -> str:
     """The layer of a seed; of ALL, each layer with brokers has one of ten, for they take longer."""
     if layers != ALL:
         return layers
-    return {0: "brokers", 2: "queues", 5: "fleets"}.get((seed - seed // 10) % 10, "groups")
+    return {0: "brokers", 2: "queues", 5: "fleets", 7: "gateways"}.get((seed - seed // 10) % 10, "groups")
 
 
 def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = None) -> Plan:
@@ -222,6 +225,8 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     faults += _faults(random, [kind for kind in chosen if kind in FLEET_KINDS], shape, (0.5, 1))
     if kinds is None:
         faults += _dealt(random, dealt, shape.safety_ms, layer)
+    outage_ends_ms = [fault.at_ms + fault.for_ms for fault in faults if fault.kind == "outage"]
+    shape = replace(shape, safety_ms=max([shape.safety_ms, *outage_ends_ms]))
     return Plan(seed, layer, shape, tuple(sorted(faults, key=lambda fault: fault.at_ms)))
 
 
@@ -229,6 +234,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
     """Drawn apart, so that a plan stays what it was."""
     if layer == "groups":
         return shape
+    if layer == "gateways":
+        return replace(shape, workload=GATEWAY_WORKLOADS[seed % len(GATEWAY_WORKLOADS)])
     if layer == "queues":
         workload = WORKLOADS[seed % len(WORKLOADS)]
         return replace(
@@ -394,6 +401,7 @@ _SHAPES: Mapping[str, Callable[[Random], Shape]] = {
     "brokers": _broker_shape,
     "fleets": _fleet_shape,
     "queues": _queue_shape,
+    "gateways": lambda random: replace(_queue_shape(random), clients=0, search_ms=None),
 }
 
 

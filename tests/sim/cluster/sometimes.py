@@ -136,9 +136,26 @@ QUEUE_STATES = (
     "dead letters",
 )
 """Of the layer of queues."""
-STATES = {"groups": GROUP_STATES, "brokers": BROKER_STATES, "fleets": FLEET_STATES, "queues": QUEUE_STATES}
+GATEWAY_STATES = (
+    "leader changed",
+    "snapshot installed",
+    "log truncated",
+    "refused message counted",
+    "pipelined batch refused",
+    "ready messages evicted",
+    "cancelled consumer settled",
+    "visibility changed",
+    "deduplication ids forgotten",
+)
+STATES = {
+    "groups": GROUP_STATES,
+    "brokers": BROKER_STATES,
+    "fleets": FLEET_STATES,
+    "queues": QUEUE_STATES,
+    "gateways": GATEWAY_STATES,
+}
 """By layer."""
-SEEN_WITH_RUNS = {"groups": 250, "brokers": 250, "fleets": 250, "queues": 250}
+SEEN_WITH_RUNS = dict.fromkeys(STATES, 250)
 """By layer, the runs from which on a batch must have reached everything."""
 RARE = (
     "damage without remedy",

@@ -6,6 +6,7 @@ from tests.sim.raft.mutants import (
     dispatch,
     elections,
     fleets,
+    gateways,
     leases,
     logs,
     members,
@@ -31,6 +32,7 @@ MUTANTS = (
     *dispatch.MUTANTS,
     *transactions.MUTANTS,
     *compaction.MUTANTS,
+    *gateways.MUTANTS,
     *scripts.MUTANTS,
 )
 """All of them, each with a name of its own."""

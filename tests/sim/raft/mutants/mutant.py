@@ -33,6 +33,8 @@ class Layer(Enum):
     """tests/sim/cluster: whole nodes that come and go, layer of fleets."""
     QUEUES = "queues"
     """tests/sim/cluster: whole nodes with one workload, layer of queues."""
+    GATEWAYS = "gateways"
+    """tests/sim/cluster/gateways: whole nodes whose clients call the broker facade."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +73,7 @@ class Mutant:
     kinds: tuple[str, ...] = ()
     """Of faults, in whole nodes; (): as the seed says."""
     workload: str = ""
-    """In the layer of queues: seeds that have another one are passed over."""
+    """In the layers of queues and gateways: seeds that have another one are passed over."""
     directed: Callable[[], None] | None = None
     """A deterministic test that must catch it, run instead of seeds. For bugs that need rare timing."""
 

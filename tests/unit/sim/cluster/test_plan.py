@@ -16,7 +16,7 @@ def test_plans_are_deterministic_and_few_use_every_fault_kind(layer: str) -> Non
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS[layer])
 
 
-@pytest.mark.parametrize("layer", ["brokers", "fleets", "queues"])
+@pytest.mark.parametrize("layer", ["brokers", "fleets", "queues", "gateways"])
 def test_each_broker_layer_gets_one_seed_in_ten_and_every_fault_kind(layer: str) -> None:
     seeds = [seed for seed in range(300) if layer_of(ALL, seed) == layer]
     assert len(seeds) == 30

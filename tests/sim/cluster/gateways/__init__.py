@@ -1,0 +1,1 @@
+"""Simulated brokers whose clients call the broker facade on each node, as the protocol gateways do."""

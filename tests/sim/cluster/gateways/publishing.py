@@ -1,0 +1,161 @@
+"""Publishes that a node holds back and resends for its clients: routed messages and pipelined batches."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from node.broker.exchange_publisher import is_queue_full
+from node.partition.publish import Published
+from plait.wire.batch import BatchBuilder
+from plait.wire.errors import Closed, PlaitError
+from replication.runtime.actor import Promise
+from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, UNACKNOWLEDGED, Client, Workload, outcome, until
+
+if TYPE_CHECKING:
+    from tests.sim.cluster.gateways.world import GatewayWorld
+
+PIPELINE_MAX = 60
+"""Publishes without an outcome at which a client pauses. More than admission lets one producer queue."""
+FOLLOW_UP_S = 0.01
+"""A pause after which a part of a burst is stored, so that more publishes could overtake a refused part."""
+
+
+@dataclass(slots=True)
+class Sent:
+    client: Client
+    values: list[bytes]
+    promise: Promise[Any]
+    must_be_stored: bool
+    """Whether the node must store it if it keeps running."""
+    error: Exception | None = None
+    """The error that the client got from a running node."""
+    refused_after: int = 0
+    """How many publishes all clients had sent when the error came."""
+
+
+class _Publishing(Workload):
+    clients_per_node = 3
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        self.sent: list[Sent] = []
+        self.cluster_settings = {"partition_in_flight_publishes": self.random.choice((1, 2, 8))}
+
+    def send(self, client: Client) -> Sent:
+        raise NotImplementedError
+
+    async def run(self, client: Client) -> None:
+        pending: list[Promise[Any]] = []
+        while not self.healed.is_set():
+            pending = [promise for promise in pending if not promise.done]
+            for _ in range(min(client.random.choice((1, 1, 1, 2, 5, 40)), PIPELINE_MAX - len(pending))):
+                pending.append(self._track(self.send(client)))
+            if client.random.random() < 0.5:
+                await trio.sleep(FOLLOW_UP_S)
+                continue
+            for _ in range(6):
+                await client.think()
+            self.between_bursts(client, pending)
+        for promise in pending:
+            await outcome(promise)
+
+    def between_bursts(self, client: Client, pending: list[Promise[Any]]) -> None:
+        pass
+
+    def _track(self, sent: Sent) -> Promise[Any]:
+        def note(done: Promise[Any]) -> None:
+            if not sent.client.life.dead:
+                sent.error, sent.refused_after = done.error, len(self.sent)
+
+        self.sent.append(sent)
+        sent.promise.then(note)
+        return sent.promise
+
+    def check_outcomes(self, name: str) -> None:
+        stored = set(self.logs[name].values)
+        for sent in self.sent:
+            error, is_stored = sent.error, stored.issuperset(sent.values)
+            is_due = sent.promise.value is not None or (sent.must_be_stored and not sent.client.life.dead)
+            if is_due and not is_stored:
+                self.broken(f"{name}: {sent.values[0]!r} is lost; its outcome was {error!r}")
+            elif is_stored and is_refusal(error):
+                self.broken(f"{name}: {sent.values[0]!r} is stored, but was refused with {error!r}")
+
+
+class Fanout(_Publishing):
+    """Each node has an AMQP publisher with confirms, one without, and an SNS publisher without flow control."""
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        self.declare("healthy", {"max_publish_records_per_s": self.random.choice((None, 100))})
+        self.limit = self.random.choice((1, 20))
+        self.declare("full", {"max_backlog_records": self.limit, "attributes": {"amqp.x-max-length": self.limit}})
+
+    def send(self, client: Client) -> Sent:
+        value, flow = client.next_value(), (ACKNOWLEDGED, UNACKNOWLEDGED, None)[client.number]
+        return Sent(client, [value], client.route(["healthy", "full"], value, (), flow), flow is not None)
+
+    async def finish(self, client: Client) -> None:
+        self.check_outcomes("healthy")
+        full = self.logs["full"]
+        if len(full.values) > self.limit:
+            self.broken(f"full: it stores {len(full.values)} messages, and its limit is {self.limit}")
+        for sent in self.sent:
+            if sent.must_be_stored and sent.error and not is_queue_full(sent.error) and not sent.client.life.dead:
+                self.broken(f"{sent.values[0]!r} failed with {sent.error!r} instead of waiting")
+        # A count is not resent if its outcome is unknown, so it is exact only without faults.
+        dropped = sum(each.client.number == 1 and each.values[0] not in full.values for each in self.sent)
+        counted, room = full.discarded(), self.limit - len(full.values)
+        for _ in range(room + 3):
+            client.route(["full"], client.next_value(), (), UNACKNOWLEDGED)
+        await until(lambda: full.discarded() >= counted + 3)
+        self.reached("refused message counted")
+        if full.discarded() > dropped + 3:
+            self.broken(f"full: it counts {full.discarded()} discards, but dropped {dropped + 3} messages")
+
+
+class Lanes(_Publishing):
+    """Each node has two Kafka producers without idempotence and one with acks=0. All reconnect at times."""
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        self.declare("events", {"max_publish_records_per_s": self.random.choice((None, 200))}, is_queue=False)
+
+    def send(self, client: Client) -> Sent:
+        values, builder = [client.next_value() for _ in range(client.random.randint(1, 3))], BatchBuilder(0)
+        for value in values:
+            builder.append(value)
+        flow, wait_ms = ((UNACKNOWLEDGED, -1), (ACKNOWLEDGED, -1), (ACKNOWLEDGED, 150))[client.number]
+        promise = client.broker.publisher.publish("events", 0, builder.build(), client.name, wait_ms, flow)
+        return Sent(client, values, promise, flow.unacknowledged)
+
+    def between_bursts(self, client: Client, pending: list[Promise[Any]]) -> None:
+        if client.number and client.random.random() < 0.1:
+            for promise in pending:
+                promise.abandon()
+            client.broker.publisher.client_gone(client.name)
+            client.name += "+"
+            pending.clear()
+
+    async def finish(self, client: Client) -> None:
+        self.check_outcomes("events")
+        values = self.logs["events"].values
+        stored = set(values)
+        for number, sent in enumerate(self.sent):
+            published: Published | None = sent.promise.value
+            if published is not None and values[published.base_offset] != sent.values[0]:
+                self.broken(f"events: {sent.values[0]!r} is not at the reported offset {published.base_offset}")
+            if is_refusal(sent.error):
+                self.reached("pipelined batch refused")
+                connection = sent.values[0].split()[0]
+                for later in self.sent[number : sent.refused_after]:
+                    if later.values[0].split()[0] == connection and later.values[0] in stored:
+                        self.broken(f"events: {later.values[0]!r} overtook {sent.values[0]!r}: {sent.error!r}")
+
+
+def is_refusal(error: Exception | None) -> bool:
+    """Return whether an error tells a connected client that nothing was stored."""
+    return isinstance(error, PlaitError) and not error.unknown and not isinstance(error, Closed)

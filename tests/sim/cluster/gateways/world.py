@@ -1,0 +1,111 @@
+"""A cluster of three brokers that runs one workload on each of its nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import trio
+
+import node.dispatch.dispatcher
+import node.partition.actor
+from node.dispatch.dispatcher import Dispatcher
+from node.dispatch.lease_selector import LeaseSelector
+from node.partition.actor import Partition
+from replication.machine.interface import Entry
+from tests.sim.cluster.box import Box
+from tests.sim.cluster.brokers.ending import Ending
+from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
+from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker
+from tests.sim.cluster.brokers.world import BrokerWorld
+from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
+from tests.sim.cluster.gateways.publishing import Fanout, Lanes
+from tests.sim.cluster.gateways.workload import Client, Workload, until
+from tests.sim.cluster.plan import Plan
+
+WORKLOADS = {"fanout": Fanout, "lanes": Lanes, "length limits": LengthLimits, "visibility": Visibility}
+
+
+class GatewayWorld(BrokerWorld):
+    def __init__(self, plan: Plan) -> None:
+        super().__init__(plan)
+        self.load: Workload = WORKLOADS[plan.shape.workload](self)
+
+    def process(self, box: Box, seed: int) -> BrokerProcess:
+        assert isinstance(box, BrokerBox), "this world has no others"
+        return _Process(box, seed)
+
+    def checker(self, group: int) -> ReplicaChecker:
+        if group not in self._groups:
+            self.checkers[group] = self._groups[group] = _Checker(group, self.load)
+        return self._groups[group]
+
+    @property
+    def acknowledged(self) -> int:
+        return sum(len(log.values) for log in self.load.logs.values())
+
+    async def live(self) -> None:
+        await until(lambda: len(self.lives()) == len(self.boxes))
+        broker = Client(self.lives()[0], 0).broker
+        await broker.cluster.change_settings(self.load.cluster_settings, ()).wait()
+        for name, settings in self.load.settings.items():
+            await broker.admin.create(
+                "queue" if self.load.logs[name].state.is_queue else "topic", name, settings
+            ).wait()
+        await super().live()
+
+    def ending(self) -> Ending:
+        return _Ending(self)
+
+
+class _Process(BrokerProcess):
+    world: GatewayWorld
+    is_finished = False
+
+    async def _main(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._run_clients)
+        await super()._main(nursery)
+
+    async def _run_clients(self) -> None:
+        load = self.world.load
+        await until(lambda: self.started and all(map(Client(self, 0).knows, load.logs)))
+        async with trio.open_nursery() as nursery:
+            for number in range(load.clients_per_node):
+                nursery.start_soon(load.run, Client(self, number))
+        self.is_finished = True
+
+
+class _Checker(ReplicaChecker):
+    def __init__(self, group: int, load: Workload) -> None:
+        super().__init__(group, load.broken)
+        self._load = load
+
+    def applied_entry(self, entry: Entry) -> bool:
+        """Return False, so that the checkers of the SDK's workloads do not get the entry."""
+        if super().applied_entry(entry) and isinstance(replica := LIFE.get().replicas.get(self.group), Partition):
+            self._load.logs[replica.topic.name].apply(entry)
+        return False
+
+
+class _Ending(Ending):
+    _world: GatewayWorld
+
+    async def _come_right(self) -> None:
+        world = self._world
+        self._stage = "clients wait for outcomes"
+        await until(lambda: sum(getattr(life, "is_finished", 0) for life in self._whole()) == len(world.boxes))
+        self._stage = "messages are not all delivered or counted"
+        await world.load.finish(Client(self._whole()[0], world.load.clients_per_node))
+        self._stage = "replicas differ"
+        await until(lambda: not any(self._unequal()))
+
+
+@contextmanager
+def unwatched_dispatch() -> Iterator[None]:
+    """Undo the stand-ins that check the lease rules of SDK consumers."""
+    with (
+        patch.object(node.partition.actor, "Dispatcher", Dispatcher),
+        patch.object(node.dispatch.dispatcher, "LeaseSelector", LeaseSelector),
+    ):
+        yield

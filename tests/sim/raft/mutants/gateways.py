@@ -1,0 +1,45 @@
+"""Mutants of the behaviour that the protocol gateways rely on."""
+
+from __future__ import annotations
+
+from node.delivery import visibility
+from node.partition.publish import PublishHandler
+from node.routing.accumulator import Accumulator
+from node.state.machine import PartitionState
+from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+
+MUTANTS = (
+    Mutant(
+        "routed publish gives up during an outage",
+        (),
+        "A message that may be stored fails when the leader search ends, although its client would wait.",
+        (edit(Accumulator.handle, ("if any(copy.flow for copy in copies):", "if False:")),),
+        Layer.GATEWAYS,
+        kinds=("outage",),
+        workload="fanout",
+    ),
+    Mutant(
+        "batch overtakes a refused one",
+        (),
+        "The leader accepts a pipelined batch although it refused the one before.",
+        (edit(PublishHandler._follows_accepted, ("return previous in", "return True or previous in")),),
+        Layer.GATEWAYS,
+        workload="lanes",
+    ),
+    Mutant(
+        "cancelled consumers not in the snapshot",
+        (),
+        "After a restore, a cancelled consumer blocks the next single active consumer again.",
+        (edit(PartitionState.restored, ('parts.get("cancelled", {})', "{}")),),
+        Layer.GATEWAYS,
+        workload="length limits",
+    ),
+    Mutant(
+        "SQS message received too often",
+        (),
+        "A message at its maximum receive count is delivered once more before it is dead-lettered.",
+        (edit(visibility.dead_letter_exhausted, (">= limit", "> limit")),),
+        Layer.GATEWAYS,
+        workload="visibility",
+    ),
+)
