@@ -180,9 +180,10 @@ class Program:
         if self.world.queue.soft:
             settings["leases"] = "soft"
         if self.world.queue.limits_ready and shape.backlog_records:
-            settings["max_backlog_bytes"] = size_bytes = shape.backlog_records * 100
+            settings["max_backlog_records"] = records = shape.backlog_records // 10 + 1  # few messages are ready
+            settings["max_backlog_bytes"] = size_bytes = records * 400
             settings["attributes"] = {
-                "amqp.x-max-length": shape.backlog_records,
+                "amqp.x-max-length": records,
                 "amqp.x-max-length-bytes": size_bytes,
             }
         found = await self.insist(lambda: as_it_is(make, name, settings))
