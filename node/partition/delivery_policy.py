@@ -77,7 +77,8 @@ class DeliveryPolicy:
         self._offered_next = publishes.leasable_next
         if (leases or soft) and length.credit():  # the consumers take more in the next turn
             return commands + leases, soft
-        return commands + leases + length.evict(publishes.leasable_next), soft
+        offered = state.next_offset if self.soft else publishes.leasable_next  # a soft lease awaits the commit
+        return commands + leases + length.evict(offered), soft
 
     def amqp_credit(self, dispatcher: Dispatcher) -> int:
         """Return how many more records the queue's AMQP consumers can be given now."""
