@@ -19,6 +19,7 @@ from cluster.model.features import (
     ATTRIBUTES_FEATURE,
     EXTENDED_OPERATIONS_FEATURE,
     FEATURES,
+    PARITY_FEATURE,
     check_features,
 )
 from cluster.model.topic_settings import QueueSettings
@@ -34,7 +35,7 @@ from node.records.delivery_options import (
     parse_options,
     resolve_attributes,
 )
-from node.records.entries import KIND_BATCH, Command, encode_batch
+from node.records.entries import KEEPS_SENDERS, KIND_BATCH, Command, encode_batch
 from node.records.stream_ids import ID_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
@@ -462,7 +463,8 @@ class PublishHandler:
             attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
-        payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp)
+        flags = KEEPS_SENDERS if self.features() >= PARITY_FEATURE else 0
+        payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp, flags)
         if publish.origin != NO_FORWARD_ID:
             self._by_forward_id[publish.origin] = publish
         self.proposals.append((Proposal(KIND_BATCH, self.proposed_next, header.count, payload), publish))

@@ -47,6 +47,9 @@ HAS_ATTRIBUTES = 0x01
 HAS_STAMP = 0x02
 """Batch entry flag, only in topics: stream IDs (node/records/stream_ids.py) precede the batch."""
 
+KEEPS_SENDERS = 0x04
+"""Batch entry flag from PARITY_FEATURE on: see `ForwardDedupTable.record`."""
+
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
 
@@ -304,15 +307,16 @@ def encode_batch(
     batch_parts: Sequence[Buffer],
     attributes: Sequence[RecordAttributes] = (),
     stamp: bytes = b"",
+    flags: int = 0,
 ) -> bytes:
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
     if stamp:
-        head = _ENVELOPE.pack(VERSION_ATTRIBUTES, HAS_STAMP, log_time_ms, *forward_id)
+        head = _ENVELOPE.pack(VERSION_ATTRIBUTES, flags | HAS_STAMP, log_time_ms, *forward_id)
         return b"".join((head, _LENGTH.pack(len(stamp)), stamp, *batch_parts))
     if not attributes:
-        return b"".join((_ENVELOPE.pack(VERSION, 0, log_time_ms, *forward_id), *batch_parts))
+        return b"".join((_ENVELOPE.pack(VERSION, flags, log_time_ms, *forward_id), *batch_parts))
     encoded = cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
-    head = _ENVELOPE.pack(VERSION_ATTRIBUTES, HAS_ATTRIBUTES, log_time_ms, *forward_id)
+    head = _ENVELOPE.pack(VERSION_ATTRIBUTES, flags | HAS_ATTRIBUTES, log_time_ms, *forward_id)
     return b"".join((head, _LENGTH.pack(len(encoded)), encoded, *batch_parts))
 
 

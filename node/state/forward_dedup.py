@@ -21,7 +21,7 @@ FORWARD_WINDOW = 256
 SENDERS_MAX = 1_024
 """Maximum node incarnations remembered per partition. The least recently active is evicted first."""
 SENDER_IDLE_MS_MAX = 3_600_000
-"""How long an idle incarnation is remembered. No request stays in flight this long."""
+"""How long an idle incarnation is remembered at least. No request stays in flight this long."""
 NODE_BITS = 32
 """The low bits of an incarnation that hold the node's start count. The node id is above them."""
 
@@ -86,11 +86,19 @@ class ForwardDedupTable:
             return FORGOTTEN
         return sender.results.get(request)
 
-    def record(self, forward_id: ForwardId, base_offset: int, log_time_ms: int) -> None:
-        """Remember the result of a forwarded publish."""
+    def record(
+        self, forward_id: ForwardId, base_offset: int, log_time_ms: int, keeps_senders: bool = False
+    ) -> None:
+        """Remember the result of a forwarded publish.
+
+        With `keeps_senders`, only incarnations that have ended expire: a new leader whose clock is ahead makes
+        every sender look idle.
+        """
         incarnation, request = forward_id
         sender = self._senders.get(incarnation)
         if sender is None:
+            if keeps_senders:
+                self._expire_predecessors(incarnation, log_time_ms)
             sender = self._senders[incarnation] = _Sender()
             if len(self._senders) > SENDERS_MAX:
                 self._senders.popitem(last=False)
@@ -104,7 +112,7 @@ class ForwardDedupTable:
         if request > sender.highest - FORWARD_WINDOW:
             sender.results[request] = Stored(base_offset, log_time_ms)
         sender.last_active_ms = log_time_ms
-        if len(self._senders) > 1:
+        if not keeps_senders and len(self._senders) > 1:
             self._expire(log_time_ms)
 
     def snapshot(self) -> list[Any]:
@@ -152,6 +160,12 @@ class ForwardDedupTable:
             return
         for request in range(before - FORWARD_WINDOW + 1, highest - FORWARD_WINDOW + 1):
             sender.results.pop(request, None)
+
+    def _expire_predecessors(self, incarnation: int, log_time_ms: int) -> None:
+        for other, sender in list(self._senders.items()):
+            has_ended = other >> NODE_BITS == incarnation >> NODE_BITS and other < incarnation
+            if has_ended and sender.last_active_ms <= log_time_ms - SENDER_IDLE_MS_MAX:
+                del self._senders[other]
 
     def _expire(self, log_time_ms: int) -> None:
         while next(iter(self._senders.values())).last_active_ms <= log_time_ms - SENDER_IDLE_MS_MAX:

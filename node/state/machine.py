@@ -22,6 +22,7 @@ from node.delivery.subscription import SharedSubscription
 from node.records.entries import (
     HAS_ATTRIBUTES,
     HAS_STAMP,
+    KEEPS_SENDERS,
     KIND_BATCH,
     KIND_COMMANDS,
     LEASE_POSITIONS,
@@ -321,9 +322,9 @@ class PartitionState:
                 log_time_ms,
             )
         if envelope.forward_incarnation:
-            self.forward_dedup.record(
-                (envelope.forward_incarnation, envelope.forward_request), header.base_offset, log_time_ms
-            )
+            forward_id = envelope.forward_incarnation, envelope.forward_request
+            keeps_senders = envelope.flags & KEEPS_SENDERS != 0
+            self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)
         self.time_index.add(header.base_offset, header.count, len(batch), log_time_ms, header.max_timestamp_ms)
         self.next_offset += header.count
         if header.is_transactional:

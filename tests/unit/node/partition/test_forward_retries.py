@@ -9,7 +9,7 @@ from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
 from cluster.model.topic_settings import Settings, settings_from
 from node.partition.publish import Publish, Published, PublishHandler
-from node.records.entries import batch_of, encode_batch
+from node.records.entries import KEEPS_SENDERS, batch_of, encode_batch
 from node.state.forward_dedup import FORWARD_WINDOW, ForwardId
 from node.state.machine import PartitionState
 from plait.wire.batch import encode_batch as batch_with
@@ -120,4 +120,4 @@ def test_envelope_contains_the_forward_id(origin: ForwardId) -> None:
     leader.send(origin)
     ((proposal, _),) = leader.publishing.proposals
     parts = [batch_of(proposal.payload)]
-    assert proposal.payload == encode_batch(1_000, origin, parts)
+    assert proposal.payload == encode_batch(1_000, origin, parts, flags=KEEPS_SENDERS)

@@ -52,6 +52,16 @@ def test_least_recently_active_senders_are_evicted() -> None:
     assert len(table) == 1
 
 
+def test_a_clock_jump_expires_only_incarnations_that_have_ended() -> None:
+    table = ForwardDedupTable()
+    running, ended = (incarnation_of(1, 1), 1), (incarnation_of(2, 1), 1)
+    for origin in (running, ended):
+        table.record(origin, 0, 1_000, keeps_senders=True)
+    table.record((incarnation_of(2, 2), 1), 2, 1_000 + SENDER_IDLE_MS_MAX, keeps_senders=True)
+    assert table.find(running) is not None
+    assert table.find(ended) is None
+
+
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 3 * FORWARD_WINDOW)), max_size=60))
 def test_snapshot_round_trips(origins: list[tuple[int, int]]) -> None:
     table = ForwardDedupTable()
