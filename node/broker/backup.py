@@ -9,7 +9,7 @@ import trio
 
 from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
 from cluster.model.backup_entries import DeadlineEntry, OffsetsEntry, StringEntry, decode_entry, encode_entry
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
 from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_subscription_name
 from node.broker.keys import KeyService
@@ -124,7 +124,7 @@ class BackupEntries:
         return OffsetsPage(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
 
     async def _restore(self, payload: bytes) -> None:
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(FEATURES, self._catalogue.features)  # fails a restore before it has changed anything
         match entry := decode_entry(payload):
             case OffsetsEntry():
                 await self._restore_offsets(entry)

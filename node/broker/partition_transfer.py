@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
@@ -38,6 +38,9 @@ class PartitionTransfers:
 
         async def run() -> bool:
             await self._metadata.read_barrier()
+            check_features(
+                FEATURES, self._metadata.catalogue.features
+            )  # a page may hold any state of this version
             request = ImportPageRpc(page, hold, self._metadata.catalogue.version)
             return bool(await self._call(name, partition, request).wait())
 

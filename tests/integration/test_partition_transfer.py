@@ -315,3 +315,12 @@ async def test_messages_in_a_blocked_redrive_or_exchange_are_not_lost(plait_brok
         for queue, value in ((target, b"redriven"), (dead, b"routed")):
             async with queue.consume() as consumer:
                 assert await drain(consumer) == [(value, 1)]
+
+
+async def test_restore_is_refused_until_every_node_is_upgraded(tmp_path, monkeypatch):
+    monkeypatch.setattr("node.node.FEATURES", 6)
+    async with running_cluster(tmp_path) as cluster:
+        broker = cluster.nodes[0].broker
+        for request in (broker.backup.restore(b""), broker.transfers.import_page("jobs", 0, b"", False)):
+            with pytest.raises(plait.Unavailable, match="upgrade the others"):
+                await request.wait()
