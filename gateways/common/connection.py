@@ -51,6 +51,8 @@ class ConnectionOwner(Protocol):
 
     def on_established(self, connection: Connection) -> None: ...
 
+    def answers_after_eof(self, session: Session) -> bool: ...
+
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None: ...
 
     def on_closed(self, connection: Connection) -> None: ...
@@ -225,6 +227,8 @@ class Connection:
             nursery.start_soon(self._write, session, flushed, nursery.cancel_scope, name="connection writer")
             with self._reading:
                 await self._read(session)
+                if not session.closing and self._owner.answers_after_eof(session):
+                    await trio.sleep_forever()
             if session.closing:
                 with trio.move_on_after(self._owner.limits.shutdown_flush_s):
                     await flushed.wait()

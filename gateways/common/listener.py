@@ -146,6 +146,10 @@ class Listener(ABC):
         """Cancel the connection's handshake timeout."""
         self._handshakes.pop(connection.number, None)
 
+    def answers_after_eof(self, session: Any) -> bool:
+        """Return whether a session whose client has stopped sending stays open, until it closes itself."""
+        return False
+
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
         self.counters.heartbeat_timeouts += 1
         self._log.info("heartbeat timeout", connection=connection.number, timeout_s=timeout_s)

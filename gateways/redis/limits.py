@@ -5,7 +5,7 @@ from typing import Final
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size in memory of a command, and of the commands that one MULTI queues."""
 EXEC_REPLY_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Size of the reply to EXEC above which the remaining commands' long replies become errors."""
+"""Unread output above which the long replies of EXEC's remaining commands become errors."""
 ARGUMENTS_MAX: Final = 1024 * 1024
 """Maximum arguments of a command."""
 LINE_BYTES_MAX: Final = 64 * 1024

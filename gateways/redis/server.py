@@ -36,6 +36,10 @@ class RedisGateway(Listener):
     def new_session(self, connection: Connection) -> Session:
         return Session(self._context, connection.number, connection)
 
+    def answers_after_eof(self, session: Session) -> bool:
+        session.end_input()
+        return True
+
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self._context.counters)
 

@@ -126,7 +126,7 @@ class Session(PipelinedSession[Parsed, Request]):
         """Sent after the replies to the commands before it."""
         self._unread_bytes = 0
         """This connection's share of `Context.unread_bytes`."""
-        self._client_left = False
+        self._input_ended = self._client_left = False
         self.commands_started = 0
         context.sessions[number] = self
         self.log_out()
@@ -181,7 +181,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self._dispatching = False
         if self._unread_bytes:
             self._count_unread()
-        if self._client_left and (self.blocked or not running):
+        if self._input_ended and (self.blocked or not (running or waiting)):
             self.disconnect()
         elif not running:
             if self._finishing:
@@ -191,11 +191,16 @@ class Session(PipelinedSession[Parsed, Request]):
                 self.disconnect()
         self._adjust()
 
+    def end_input(self) -> None:
+        """Answer the commands received so far, up to one that may block, and disconnect."""
+        self._input_ended = True
+        self.proceed()
+
     def close(self) -> None:
         """Redis would have run the commands that it has received, so they outlive a client that leaves."""
         if self._waiting and self.established and not (self._dismissed or self.blocked):
             self._client_left = True
-            self.proceed()
+            self.end_input()
         else:
             super().close()
 
@@ -251,6 +256,11 @@ class Session(PipelinedSession[Parsed, Request]):
             self.deferred += encode(reply, self.protocol)
         elif not self.closing:
             self.write_buffer.append((encode(reply, self.protocol),))
+
+    def send_part(self, data: bytes) -> None:
+        """Send the beginning of the running command's reply. The caller must bound the output."""
+        if not (self.closing or self._client_left):
+            self.write_buffer.append((data,))
 
     def log_in(self, login: Login) -> None:
         """Continue with a completed login. A change of user replaces the broker session."""

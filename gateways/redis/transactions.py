@@ -19,7 +19,10 @@ from replication.runtime.actor import Promise
 
 COMMANDS_PER_STEP = 512
 """Commands that EXEC starts before it lets other tasks run."""
-TOO_LARGE = Encoded(b"-ERR the command ran, but the reply to EXEC is too large to include its reply\r\n")
+SEND_NS = 100_000_000
+SEND_BYTES = 1 << 20
+"""EXEC sends the replies that it has after this time, or at this size."""
+TOO_LARGE = b"-ERR the command ran, but the reply to EXEC is too large to include its reply\r\n"
 
 
 def multi(request: Request) -> Reply:
@@ -46,7 +49,7 @@ def exec_(request: Request) -> Reply:
 
 
 async def _run(session: Session, requests: list[Request]) -> Reply:
-    replies = _Replies(session)
+    replies = _Replies(session, len(requests))
     previous = None
     for number, request in enumerate(requests, start=1):
         command = request.command
@@ -66,25 +69,31 @@ async def _run(session: Session, requests: list[Request]) -> Reply:
             await replies.collect()
             await trio.lowlevel.checkpoint()
     await replies.collect()
-    return replies.encoded
+    return Encoded(bytes(replies.unsent))
 
 
 class _Replies:
-    """The replies of a transaction, encoded as they arrive so that their size is bounded."""
+    """The replies of a transaction. They are sent as they arrive, or a client would time out and repeat it all."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, count: int) -> None:
         self.running: list[Reply] = []
-        self.encoded: list[Encoded] = []
+        self.unsent = bytearray(b"*%d\r\n" % count)
         self._session = session
-        self._size_bytes = 0
+        self._is_wanted = not session.replies_to_drop
+        self._sent_ns = session.env.clock.monotonic_ns()
 
     async def collect(self) -> None:
         """Wait for the running commands."""
+        session = self._session
         for result in self.running:
-            data = encode(await _outcome(self._session, result), self._session.protocol)
-            self._size_bytes += len(data)
-            too_large = self._size_bytes > EXEC_REPLY_BYTES_MAX and len(data) > len(TOO_LARGE.resp2)
-            self.encoded.append(TOO_LARGE if too_large else Encoded(data))
+            data = encode(await _outcome(session, result), session.protocol)
+            too_large = session.write_buffer.size_bytes + len(data) > EXEC_REPLY_BYTES_MAX
+            self.unsent += TOO_LARGE if too_large and len(data) > len(TOO_LARGE) else data
+            now_ns = session.env.clock.monotonic_ns()
+            if len(self.unsent) >= SEND_BYTES or now_ns - self._sent_ns >= SEND_NS:
+                if self._is_wanted:
+                    session.send_part(bytes(self.unsent))
+                self.unsent, self._sent_ns = bytearray(), now_ns
         self.running.clear()
 
 

@@ -85,3 +85,23 @@ def test_subscriber_may_pause_for_longer_than_the_write_timeout(broker, client, 
         threading.Event().wait(35)
         assert client.publish(key, b"last") == 1
         assert sum(1 for _, _ in zip(range(201), subscriber.listen(), strict=False)) == 201
+
+
+def test_client_that_closes_its_side_gets_every_reply(broker, key):
+    with socket.create_connection(("127.0.0.1", broker.redis_port), 30) as raw, raw.makefile("rb") as replies:
+        raw.sendall(b"XADD %s * n 1\r\nXLEN %s\r\n" % (key.encode(), key.encode()) * 50)
+        raw.shutdown(socket.SHUT_WR)
+        assert [line for line in replies if line.startswith(b":")] == [b":%d\r\n" % n for n in range(1, 51)]
+
+
+def test_reply_to_a_long_transaction_starts_before_it_ends(broker, client, key):
+    with broker.native() as native:
+        native.topic(f"{key}-slow", max_publish_records_per_s=5)
+    slow, last = b"XADD %s-slow * n 1\r\nPING\r\n" % key.encode(), b"SET %s done\r\n" % key.encode()
+    with socket.create_connection(("127.0.0.1", broker.redis_port), 30) as raw, raw.makefile("rb") as replies:
+        raw.sendall(b"MULTI\r\n" + slow * 1_000 + last + b"EXEC\r\n")
+        assert next(line for line in replies if line.startswith(b"*")) == b"*2001\r\n"
+        assert client.get(key) is None
+    with broker.native() as native:
+        native.topic(f"{key}-slow").change(max_publish_records_per_s=None)
+    wait_until(lambda: client.get(key))
