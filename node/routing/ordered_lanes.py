@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES
+from cluster.placement.leader_lookup import SEARCH_MS
 from node.partition.publish import PUBLISH_WAIT_MS, Published
 from node.routing.publish_forwarder import (
     NS_PER_MS,
@@ -100,8 +101,11 @@ class _Lane(Actor):
         wait_ms = PUBLISH_WAIT_MS if unacknowledged else max(entry.deadline_ns - now_ns, 0) // NS_PER_MS
         attempt = PendingPublish(entry.batch, len(entry.batch), entry.header, self._client, now_ns, wait_ms)
         attempt.after = self._sent[-1].attempt if self._sent else None
-        if unacknowledged:
+        # An unknown outcome makes the client resend, which stores a batch twice unless it is idempotent.
+        if entry.header.producer_id < 0:
             attempt.on_stall = lambda error: on_wait(error, entry.promise)
+        if not unacknowledged:
+            attempt.stall_ms = max(0, wait_ms - SEARCH_MS)  # the last search must end before the deadline
         entry.attempt = attempt
         self._sent.append(entry)
         self._in_flight_bytes += len(entry.batch)

@@ -86,6 +86,8 @@ class PendingPublish:
     """The client's previous publish. This one is refused unless that one is accepted."""
     on_stall: Callable[[PlaitError], None] | None = None
     """If set, a publish that may be stored keeps waiting for a leader, and each failed search is reported here."""
+    stall_ms: int = STALL_MS_MAX
+    """How long it keeps waiting, counted from its arrival."""
     stalled_ns: int = 0
     """When `on_stall` was last called."""
 
@@ -459,7 +461,7 @@ class PublishQueue(Actor):
                 error = search_timeout_error(no_leader_error(self._group))
             else:
                 continue
-            may_wait = now_ns - pending.arrived_ns < STALL_MS_MAX * NS_PER_MS and not deleted
+            may_wait = now_ns - pending.arrived_ns < pending.stall_ms * NS_PER_MS and not deleted
             if pending.maybe_stored and pending.on_stall is not None and may_wait:
                 pending.stalled_ns = now_ns
                 pending.on_stall(error)

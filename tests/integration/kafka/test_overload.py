@@ -1,6 +1,8 @@
 """Overload slows a producer's connection, and neither drops nor reorders its batches."""
 
+import signal
 import socket
+import time
 
 import confluent_kafka
 import pytest
@@ -117,3 +119,21 @@ def test_forwarded_burst_keeps_its_order_through_a_leader_failure(cluster, name)
         send_and_close(raw, burst(name, values[1_000:], acks=0))
         read(topic, 2_000)
         assert numbers(client, name) == list(range(2_000))
+
+
+@pytest.mark.verify
+def test_batches_in_flight_outlast_a_long_election(cluster, name):
+    with cluster.native() as client:
+        client.topic(name).publish(b"-1 ")
+    leader = cluster.leader(name)
+    others = [node for node in cluster.nodes if node is not leader]
+    with leader.raw() as raw:
+        for node in others:
+            node.process.send_signal(signal.SIGSTOP)
+        raw.socket.sendall(burst(name, numbered(20), timeout_ms=30_000))
+        time.sleep(10)  # longer than one search for a leader
+        for node in others:
+            node.process.send_signal(signal.SIGCONT)
+        assert [result(raw.receive(PRODUCE, 9)).error_code for _ in range(20)] == [Code.NONE] * 20
+    with cluster.native() as client:
+        assert numbers(client, name) == list(range(-1, 20))
