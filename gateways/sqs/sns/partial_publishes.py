@@ -1,7 +1,6 @@
 """Remembers which queues stored a publish that failed, so that its retry stores only the missing copies.
 
-A retry is recognized by its content. That is safe even for a new message with the same content: each failure is
-matched once, so every publish that succeeds accounts for one copy in each queue.
+The AWS SDKs give all attempts of a call one invocation id. A new call with the same content is a new message.
 """
 
 from __future__ import annotations
@@ -30,38 +29,32 @@ class Attempt(NamedTuple):
 class PartialPublishes:
     def __init__(self, context: Context) -> None:
         self._clock = context.env.clock
-        self._failed: OrderedDict[bytes, tuple[int, list[Attempt]]] = OrderedDict()  # with the deadline
+        self._failed: OrderedDict[bytes, tuple[int, Attempt]] = OrderedDict()  # with the deadline
         self._copies = 0
 
-    def take(self, source: Sequence[str], notification: Notification) -> Attempt | None:
-        """Return and forget a failed attempt to publish this. `source` identifies the user and the topic."""
+    def take(self, call: Sequence[str], notification: Notification) -> Attempt | None:
+        """Return and forget a failed attempt. `call` identifies the user, the topic and the invocation."""
         self._forget_old()
-        key = _key(source, notification) if self._failed else b""
-        if key not in self._failed:
+        found = self._failed.pop(_key(call, notification), None) if self._failed else None
+        if found is None:
             return None
-        attempts = self._failed[key][1]
-        attempt = attempts.pop(0)
-        self._copies -= len(attempt.stored)
-        if not attempts:
-            del self._failed[key]
-        return attempt
+        self._copies -= len(found[1].stored)
+        return found[1]
 
-    def remember(self, source: Sequence[str], notification: Notification, attempt: Attempt) -> None:
-        key = _key(source, notification)
-        _, attempts = self._failed.pop(key, (0, []))
-        attempts.append(attempt)
-        self._failed[key] = self._clock.monotonic_ns() + REMEMBERED_MS * 1_000_000, attempts
+    def remember(self, call: Sequence[str], notification: Notification, attempt: Attempt) -> None:
+        self.take(call, notification)
+        self._failed[_key(call, notification)] = self._clock.monotonic_ns() + REMEMBERED_MS * 1_000_000, attempt
         self._copies += len(attempt.stored)
 
     def _forget_old(self) -> None:
         while self._failed:
-            until_ns, attempts = next(iter(self._failed.values()))
+            until_ns, attempt = next(iter(self._failed.values()))
             if self._copies <= COPIES_MAX and self._clock.monotonic_ns() < until_ns:
                 return
             self._failed.popitem(last=False)
-            self._copies -= sum(len(attempt.stored) for attempt in attempts)
+            self._copies -= len(attempt.stored)
 
 
-def _key(source: Sequence[str], notification: Notification) -> bytes:
+def _key(call: Sequence[str], notification: Notification) -> bytes:
     fields = notification.subject, notification.attributes, notification.group_id, notification.dedup_id
-    return sha256(ascii((*source, *fields)).encode() + notification.body).digest()
+    return sha256(ascii((*call, *fields)).encode() + notification.body).digest()

@@ -121,8 +121,9 @@ async def _send_all(request: Request, topic: Topic, notifications: list[Notifica
 
 
 def _send(request: Request, topic: Topic, notification: Notification) -> Promise[Result]:
-    failures, source = request.context.state(PartialPublishes), (request.principal.user, topic.name)
-    attempt = failures.take(source, notification) or Attempt(request.context.new_id(), request.env.clock.wall_ms())
+    invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"").hex()
+    failures, call = request.context.state(PartialPublishes), (request.principal.user, topic.name, invocation)
+    attempt = failures.take(call, notification) or Attempt(request.context.new_id(), request.env.clock.wall_ms())
     notification.message_id, notification.time_ms = attempt.message_id, attempt.time_ms
     result = {"MessageId": notification.message_id}
     if notification.dedup_id:
@@ -143,8 +144,12 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
         done = attempt.stored | {
             each.topic.topic_id for each, copy in zip(receivers, stored, strict=True) if copy.value
         }
-        if done:
-            failures.remember(source, notification, attempt._replace(stored=done))
+        if done and invocation:
+            failures.remember(call, notification, attempt._replace(stored=done))
+        if done and isinstance(error, PlaitError):
+            raise type(error)(
+                f"{len(done)} queues have their copy. One that has not: {error.message}", **error.details
+            )
         raise error
 
     return when_done(stored, finish)

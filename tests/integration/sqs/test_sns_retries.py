@@ -1,23 +1,47 @@
-"""An SNS publish that one queue refuses is stored once in the others, however often it is retried."""
+"""An SNS publish that one queue refuses is stored once in the others, however often the SDK retries it."""
 
 import json
+
+import pytest
 
 from tests.integration.sqs.test_sns import bodies, code, subscribed
 
 
-def test_retry_stores_only_the_missing_copies(broker, sns, sqs, name):
-    topic = sns.create_topic(Name=name)["TopicArn"]
-    healthy, _ = subscribed(sns, sqs, topic, name)
-    full, _ = subscribed(sns, sqs, topic, f"{name}-full")
+@pytest.fixture
+def topic(broker, sns, sqs, name):
+    """A topic's ARN, the URLs of a healthy and a full queue, and a function that makes room."""
+    arn = sns.create_topic(Name=name)["TopicArn"]
+    urls = [subscribed(sns, sqs, arn, each)[0] for each in (name, f"{name}-full")]
     with broker.native() as client:
         queue = client.queue(f"{name}-full")
         queue.change(max_backlog_records=1)
         queue.publish(b"fills the queue")
-        for _ in range(3):
-            assert code(sns.publish, TopicArn=topic, Message="retried")
-        queue.purge()
-        queue.change(max_backlog_records=None)
-    ids = [sns.publish(TopicArn=topic, Message="retried")["MessageId"] for _ in range(2)]
-    assert len(set(ids)) == 2
-    for url in (healthy, full):
-        assert [json.loads(body)["MessageId"] for body in bodies(sqs, url)] == ids
+        yield arn, *urls, queue.purge
+
+
+def message_ids(sqs, url):
+    return [json.loads(body)["MessageId"] for body in bodies(sqs, url)]
+
+
+def test_retry_stores_only_the_missing_copies(broker, sqs, topic):
+    arn, healthy, full, make_room = topic
+    sns, attempts = broker.client("sns", retries=3), []
+
+    def before_attempt(**_):
+        attempts.append(None)
+        if len(attempts) == 3:
+            make_room()
+
+    sns.meta.events.register("before-send.sns.Publish", before_attempt)
+    sent = sns.publish(TopicArn=arn, Message="retried")
+    assert len(attempts) == 3
+    assert message_ids(sqs, healthy) == message_ids(sqs, full) == [sent["MessageId"]]
+
+
+def test_new_publish_with_the_same_text_reaches_every_queue(sns, sqs, topic):
+    arn, healthy, full, make_room = topic
+    assert code(sns.publish, TopicArn=arn, Message="refresh") == "Throttling"
+    assert len(bodies(sqs, healthy)) == 1
+    make_room()
+    sent = sns.publish(TopicArn=arn, Message="refresh")
+    assert message_ids(sqs, healthy) == message_ids(sqs, full) == [sent["MessageId"]]
