@@ -33,7 +33,7 @@ from node.structures.ranges import Range, extend, normalize, subtract
 from node.structures.ranges import count as count_offsets
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchHeader, decompress_body
-from plait.wire.queue_arguments import ATTRIBUTE_PREFIX, is_quorum
+from plait.wire.queue_arguments import ATTRIBUTE_PREFIX, is_quorum, keeps_unroutable_dead_letters
 from plait.wire.records import records_of
 from replication.runtime.environment import Buffer
 
@@ -55,6 +55,8 @@ class LengthLimit:
     is_quorum: bool
     expires_at_once: bool
     """Whether the TTL is 0, so that no message takes up room."""
+    counts_dead_letters: bool = False
+    """Whether dead letters take up room until they have moved, as with RabbitMQ's at-least-once strategy."""
 
     def is_exceeded_by(self, records: int, size_bytes: int) -> bool:
         return (self.records is not None and records > self.records) or (
@@ -78,7 +80,14 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
     if records is None and size_bytes is None:
         return None
     expires_at_once = limit("x-message-ttl", settings.message_ttl_ms) == 0
-    return LengthLimit(records, size_bytes, settings.overflow, is_quorum(settings.attributes), expires_at_once)
+    return LengthLimit(
+        records,
+        size_bytes,
+        settings.overflow,
+        is_quorum(settings.attributes),
+        expires_at_once,
+        keeps_unroutable_dead_letters(settings.attributes),
+    )
 
 
 def admission_limits(limits: PartitionLimits, length: LengthLimit | None) -> PartitionLimits:
@@ -144,6 +153,8 @@ class LengthLimiter:
         credit = ready + count if limit.expires_at_once else self.credit()
         records, spare = max(0, ready - credit), credit - ready
         size_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if records else 0
+        if limit.counts_dead_letters and (waiting := self._state.outbox.records):
+            records, size_bytes = records + waiting, size_bytes + waiting * self._state.mean_record_bytes()
         if not limit.is_exceeded_by(records + count, size_bytes + sum(sizes)):
             return
         for index, size in enumerate(sizes or repeat(0, count)):
