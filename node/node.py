@@ -453,6 +453,7 @@ class Node:
             metadata.submit_nowait,
             self._auto_deleter.delete,
             is_up,
+            self.peers.has_exited,
         )
         self._ephemeral_subscriptions = EphemeralSubscriptions(host, catalogue, self._auto_deleter.delete)
         self._feature_upgrader = FeatureUpgrader(host, catalogue, metadata.replica)
@@ -544,6 +545,7 @@ class Node:
             on_leadership=self._on_group_leadership,
             delete=lambda topic: self.metadata.submit_nowait(DeleteTopic(topic.name, topic.topic_id, 0)),
             has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),
+            has_exited=lambda node: self.peers.has_exited(node),
             is_up=lambda node: self.peers.is_up(node),
             is_restoring=lambda: catalogue.is_restoring,
             dead_letter_router=CatalogueRouter(self.metadata),

@@ -2,7 +2,7 @@
 
 Each node handles its own connections, and the catalogue leader handles those of dead or restarted nodes. Pending
 dead letters get a limited time to drain, because a reconnecting client may need the queue's name. A queue whose
-only replica is on its owner's node is deleted soon after that node becomes unreachable, because it would block
+only replica is on its owner's node is deleted once that node has exited or stays silent, because it would block
 publishers. All durable state is in the catalogue.
 """
 
@@ -16,6 +16,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
 from cluster.model.topic_settings import Settings, pinned_node
+from node.partition.orphaned_leases import SILENT_MS
 from replication.runtime.actor import Actor, Host, Promise, resolved
 
 RETRY_MS = 250
@@ -23,7 +24,7 @@ RETRY_MS = 250
 DRAIN_TIMEOUT_MS = 60_000
 """How long a closed connection's queues wait for their dead letters to drain."""
 UNREACHABLE_MS = 5_000
-"""How long a node may be unreachable before the exclusive queues that only it stores are deleted."""
+"""How long after a node has exited the exclusive queues that only it stores are deleted."""
 DELETES_MAX = 64
 """Maximum deletions in flight."""
 
@@ -41,6 +42,7 @@ class ExclusiveQueues(Actor):
         submit: Callable[[Command], Promise[Any]],
         delete_if_drained: Callable[[DeleteTopic], Promise[Any]],
         is_up: Callable[[int], bool] = lambda node: True,
+        has_exited: Callable[[int], bool] = lambda node: True,
     ) -> None:
         """`identity` returns this node's (id, start count), and `leads` whether it leads the catalogue.
 
@@ -55,8 +57,9 @@ class ExclusiveQueues(Actor):
         self._submit = submit
         self._delete_if_drained = delete_if_drained
         self._is_up = is_up
+        self._has_exited = has_exited
         self._unreachable: dict[str, int] = {}
-        """Connections of unreachable nodes, with the deadline for their pinned queues."""
+        """Connections of unreachable nodes, with the time at which that was noticed."""
         self._waiters: dict[str, Promise[None]] = {}
         """Closed connections that wait for their queues to be deleted."""
         self._open: dict[str, None] = {}
@@ -113,12 +116,15 @@ class ExclusiveQueues(Actor):
                 continue
             for topic in list(topics.values()):
                 self._delete(name, topic, self._delete_if_drained if now_ns < until_ns else self._submit)
-        for name, until_ns in list(self._unreachable.items()):
+        for name, since_ns in list(self._unreachable.items()):
             owned = self._catalogue.exclusive_queues.get(name, {}).values()
             pinned = [topic for topic in owned if pinned_node(topic.settings)]
             if not pinned or not self._leads() or self._is_up(_node_of(name)):
                 del self._unreachable[name]
-            elif now_ns >= until_ns:
+            elif (
+                now_ns - since_ns
+                >= (UNREACHABLE_MS if self._has_exited(_node_of(name)) else SILENT_MS) * 1_000_000
+            ):
                 for topic in pinned:
                     self._delete(name, topic, self._submit)
         if len(self._in_flight) < DELETES_MAX:
@@ -153,7 +159,7 @@ class ExclusiveQueues(Actor):
             self._closed[name] = self.host.clock.monotonic_ns() + DRAIN_TIMEOUT_MS * 1_000_000
             self.post(None, always=True)
         elif self._leads() and not self._is_up(node) and name not in self._unreachable:
-            self._unreachable[name] = self.host.clock.monotonic_ns() + UNREACHABLE_MS * 1_000_000
+            self._unreachable[name] = self.host.clock.monotonic_ns()
             self.post(None, always=True)
 
 

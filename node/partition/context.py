@@ -90,6 +90,7 @@ class PartitionContext:
     has_pending_dead_letters: Callable[[Topic], Awaitable[bool]] = _no_dead_letters
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
     dead_letter_router: DeadLetterRouter | None = None
+    has_exited: Callable[[int], bool] = lambda node: True
     is_up: Callable[[int], bool] = lambda node: True
     """Returns whether a node is reachable from this one."""
     is_restoring: Callable[[], bool] = lambda: False

@@ -107,7 +107,7 @@ class PartitionLeader:
             self._request_housekeeping,
         )
         self._queue_retention = QueueRetention(state, self.proposals, lambda: replica.topic.settings)
-        self._orphans = OrphanedLeases(state, context.is_up)
+        self._orphans = OrphanedLeases(state, context.is_up, context.has_exited)
         self._receives = ReceiveHandler(
             state, dispatcher, replica.policy, replica.lifecycle, self.proposals, replica.schedule_turn
         )

@@ -11,7 +11,9 @@ from node.delivery.lease_owners import NO_DEADLINE_MS, connection_of
 from node.state.machine import PartitionState
 
 UNREACHABLE_MS = 10_000
-"""How long a node must be unreachable from the leader before the leases of its clients are released."""
+"""How long after a node has exited the leader releases the leases of its clients."""
+SILENT_MS = 60_000
+"""How long a node that has not exited may be silent. Its clients may still be connected. As in RabbitMQ."""
 CHECK_MS = 2_000
 """Interval of checks while a node is unreachable. Longer than it takes a new lease to become durable."""
 
@@ -33,9 +35,12 @@ def owners_without_deadline(state: PartitionState) -> list[str]:
 class OrphanedLeases:
     """Tracks the unreachable nodes that hold leases of one partition, during one term."""
 
-    def __init__(self, state: PartitionState, is_up: Callable[[int], bool]) -> None:
+    def __init__(
+        self, state: PartitionState, is_up: Callable[[int], bool], has_exited: Callable[[int], bool]
+    ) -> None:
         self._state = state
         self._is_up = is_up
+        self._has_exited = has_exited
         self._since_ms: dict[int, int] = {}  # by node
         self.next_ms: int | None = None
         """The log time at which to call `check`."""
@@ -50,4 +55,8 @@ class OrphanedLeases:
         down = {owner: node for owner, node in nodes.items() if not self._is_up(node)}
         self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
         self.next_ms = now_ms + CHECK_MS if down else None
-        return [owner for owner, node in down.items() if now_ms - self._since_ms[node] >= UNREACHABLE_MS]
+        return [
+            owner
+            for owner, node in down.items()
+            if now_ms - self._since_ms[node] >= (UNREACHABLE_MS if self._has_exited(node) else SILENT_MS)
+        ]

@@ -82,6 +82,8 @@ class PeerLink(Actor):
         super().__init__(host, f"peer/{node}")
         self.node = node
         self.up = False
+        self.has_exited = False
+        """Whether the peer's address has refused a connection since it was last up."""
         self.address: tuple[str, int] | None = None
         self.connections: dict[str, Connection | None] = dict.fromkeys(KINDS)
         self._owner = owner
@@ -164,7 +166,7 @@ class PeerLink(Actor):
             self._heartbeats = HeartbeatState(*self._quiesced, self._settings.mismatch_beats)
             self._heartbeat_due_ns = now_ns
             if not self.up:
-                self.up = True
+                self.up, self.has_exited = True, False
                 _logger.info("node is up", node=self.node, life=identity.incarnation.number)
                 self._owner.node_changed(self.node, True)
         else:
@@ -362,7 +364,8 @@ class PeerLink(Actor):
 
     def address_refused(self) -> None:
         """Mark the peer as down after "connection refused", unless a control connection is still open."""
-        if self.up and self.connections[CONTROL] is None:
+        self.has_exited = self.connections[CONTROL] is None
+        if self.up and self.has_exited:
             self.mark_down("its address refuses connections")
 
     def stop(self) -> None:

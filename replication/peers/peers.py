@@ -146,6 +146,11 @@ class Peers:
         link = self._links.get(node_id)
         return link.up if link is not None else node_id == self.identity.node_id
 
+    def has_exited(self, node_id: int) -> bool:
+        """Return whether a node's process is known to have ended. A silent one may be paused or cut off."""
+        link = self._links.get(node_id)
+        return link is None or link.has_exited
+
     def nodes_up(self) -> list[int]:
         """Return the sorted ids of the live peers, excluding this node."""
         return sorted(node for node, link in self._links.items() if link.up)

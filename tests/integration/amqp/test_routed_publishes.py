@@ -152,3 +152,36 @@ def test_consumer_that_does_not_read_can_still_publish(broker, channel):
         client.until(Basic.Deliver)
         client.send(burst(range(300), 100_000))
         wait_until(lambda: count(channel, "results") == 300)
+
+
+def test_waiting_dead_letters_cause_nacks_and_do_not_block_the_neighbour(broker, channel):
+    channel.queue_declare("target", durable=True, arguments=FULL)
+    channel.basic_publish("", "target", b"fills the target")
+    dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "target", "x-message-ttl": 1}
+    strict = {"x-queue-type": "quorum", "x-dead-letter-strategy": "at-least-once", "x-max-length": 10}
+    fanout(channel, source=FULL | dead_letters | strict, healthy={})
+    with RawClient(broker).open() as client:
+        client.send(Confirm.Select(), burst(range(11)))
+        assert all(confirms(client, 11))
+        wait_until(lambda: count(channel, "source") == 0)
+        client.send(burst([11]))
+        assert isinstance(client.until(Basic.Ack | Basic.Nack), Basic.Nack)
+    assert drain(channel, "healthy") == list(range(12))
+
+
+@pytest.mark.verify
+def test_paused_node_keeps_its_exclusive_queue_and_unacked_messages(tmp_path):
+    with three_brokers(tmp_path) as brokers, brokers[0].connect() as connection, brokers[2].connect() as owner:
+        fanout(channel := connection.channel(), jobs={})
+        (mine := owner.channel()).queue_declare("mine", exclusive=True)
+        mine.queue_bind("mine", "all")
+        channel.confirm_delivery()
+        channel.basic_publish("", "jobs", b"-1")
+        assert mine.basic_get("jobs")[2] == b"-1"
+        with RawClient(brokers[0]).open() as client:
+            brokers[2].process.send_signal(signal.SIGSTOP)
+            client.send(Confirm.Select(), burst(range(20)))
+            time.sleep(18)  # longer than both timeouts for a node that has exited
+            brokers[2].process.send_signal(signal.SIGCONT)
+            assert all(confirms(client, 20))
+        assert drain(mine, "mine") == drain(channel, "jobs") == list(range(20))

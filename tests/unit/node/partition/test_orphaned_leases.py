@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from node.delivery.lease_owners import NO_DEADLINE_MS, node_owner
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import SharedSubscription
-from node.partition.orphaned_leases import UNREACHABLE_MS, OrphanedLeases
+from node.partition.orphaned_leases import SILENT_MS, UNREACHABLE_MS, OrphanedLeases
 from node.state.queue_usage import QueueUsage
 
 
@@ -28,7 +28,9 @@ def test_only_a_long_outage_orphans_leases_and_only_those_without_a_deadline():
     owners = {"1.1.1": NO_DEADLINE_MS, "2.1.1": NO_DEADLINE_MS, "2.1.2": 30_000, getter: NO_DEADLINE_MS}
     for number, (owner, lease_ms) in enumerate(owners.items()):
         shared.lease(1, number, owner, [(number, number)], lease_ms)
-    orphans = OrphanedLeases(SimpleNamespace(shared={"": shared}, usage=QueueUsage()), up.__contains__)
+    orphans = OrphanedLeases(
+        SimpleNamespace(shared={"": shared}, usage=QueueUsage()), up.__contains__, lambda node: True
+    )
     assert orphans.check(0) == []
     up.add(2)
     assert (orphans.check(UNREACHABLE_MS), orphans.next_ms) == ([], None)
@@ -40,5 +42,15 @@ def test_only_a_long_outage_orphans_leases_and_only_those_without_a_deadline():
 def test_a_long_outage_also_ends_an_idle_exclusive_consumer():
     usage = QueueUsage()
     usage.attach(1, "2.1.1", exclusive=True)
-    orphans = OrphanedLeases(SimpleNamespace(shared={"": SharedSubscription()}, usage=usage), lambda node: False)
+    orphans = OrphanedLeases(
+        SimpleNamespace(shared={"": SharedSubscription()}, usage=usage), lambda node: False, lambda node: True
+    )
     assert [orphans.check(0), orphans.check(UNREACHABLE_MS)] == [[], ["2.1.1"]]
+
+
+def test_node_that_is_only_silent_gets_longer():
+    usage = QueueUsage()
+    usage.attach(1, "2.1.1", exclusive=True)
+    state = SimpleNamespace(shared={"": SharedSubscription()}, usage=usage)
+    orphans = OrphanedLeases(state, lambda node: False, lambda node: False)
+    assert [orphans.check(now_ms) for now_ms in (0, SILENT_MS - 1, SILENT_MS)] == [[], [], ["2.1.1"]]
