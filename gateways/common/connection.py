@@ -228,7 +228,7 @@ class Connection:
             with self._reading:
                 await self._read(session)
                 if not session.closing and self._owner.answers_after_eof(session):
-                    await trio.sleep_forever()
+                    await trio.Event().wait()  # until `session_closing` cancels the read
             if session.closing:
                 with trio.move_on_after(self._owner.limits.shutdown_flush_s):
                     await flushed.wait()

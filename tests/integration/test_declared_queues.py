@@ -66,6 +66,8 @@ async def _pinned_queues_go_with_their_connection_or_node(world):
 
     await _exclusive_queue(world.nodes[3], "q")
     world.cut_off(3)
+    await trio.sleep(50)
+    assert world.nodes[1].metadata.catalogue.topic("q"), "a silent node may only be paused"
     with trio.fail_after(30):
         while world.nodes[1].metadata.catalogue.topic("q"):  # noqa: ASYNC110 - the catalogue has no event for it
             await trio.sleep(0.1)

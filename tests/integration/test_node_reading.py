@@ -46,7 +46,7 @@ async def test_time_search_tolerates_an_undecodable_batch(tmp_path: Path) -> Non
         await broker.admin.create("topic", "events", {}).wait()
         await broker.publisher.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
         with patch(
-            "node.broker.publisher.check_batch", lambda batch, *_: batch
+            "node.broker.publisher.check_batch", lambda batch, *_, **__: batch
         ):  # older brokers stored it unchecked
             await broker.publisher.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):

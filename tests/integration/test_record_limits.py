@@ -125,7 +125,7 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
     async with running_node(tmp_path / "data") as node:
         await node.broker.admin.create("topic", "old", {"retention_ms": None}).wait()
         with patch(
-            "node.broker.publisher.check_batch", lambda batch, *_: batch
+            "node.broker.publisher.check_batch", lambda batch, *_, **__: batch
         ):  # older brokers stored it unchecked
             await node.broker.publisher.publish("old", 0, builder.build(), "c").wait()
     with BrokerProcess(tmp_path) as broker:

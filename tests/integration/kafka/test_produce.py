@@ -179,7 +179,7 @@ def test_no_batch_overtakes_a_refused_one(raw, native, name, start):
         assert produce(raw, name, batch(0)).error_code == Code.NONE
     pipelined = [batch(start, 10), batch(start + 10)]  # only the second would fit
     for each in pipelined:
-        raw.send(PRODUCE, 9, **request(name, each))
+        raw.send(PRODUCE, 9, **request(name, each, timeout_ms=200))
     assert [result(raw.receive(PRODUCE, 9)).error_code for _ in pipelined] == [Code.NOT_ENOUGH_REPLICAS] * 2
     native.change(name, max_backlog_records=100)
     assert [produce(raw, name, each).base_offset for each in pipelined] == [start + 1, start + 11]
