@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
 from functools import partial
 from typing import Any
 
@@ -70,6 +71,17 @@ RESTORE_RETRY_MS = 1_000
 """Retry delay suggested while a partition is being restored."""
 
 
+class BatchKind(IntEnum):
+    """How a queue's length limit treats a batch. Nodes send the number from PARITY_FEATURE on."""
+
+    WHOLE = 0
+    """Stored or refused as one."""
+    DIVISIBLE = 1
+    """Single messages that a node has collected, and splits if they are refused."""
+    REJECTED = 2
+    """Messages that the queue has refused as full, to be stored only as dead letters."""
+
+
 @dataclass(slots=True)
 class Published:
     """The result of a publish that a majority of replicas has synced."""
@@ -104,6 +116,7 @@ class Publish:
     """How long the publish may wait under backpressure before it is rejected."""
     after: int = 0
     """The request number of the sender's publish that must be accepted before this one, or 0 for none."""
+    kind: int = BatchKind.WHOLE
     permit: Permit | None = None
     throttle_ms: int = 0
     retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)

@@ -109,14 +109,14 @@ class RpcServer:
     # Publishes
 
     def _publish(self, node: int, fields: list[Any], payload: memoryview) -> Promise[Response]:
-        group, term, incarnation, request, number, sequence, client, wait_ms, *after = fields
+        group, term, incarnation, request, number, sequence, client, wait_ms, *optional = fields
         owner = remote_client_id(node, incarnation & 0xFFFFFFFF, client)
         if self._is_deleted(group):
             return rejected(_deleted_error())
         publish = Publish(
             payload, read_header(payload), owner, (incarnation, request), via_node=node, wait_ms=wait_ms
         )
-        publish.after = after[0] if after else 0
+        publish.after, publish.kind = (*optional, 0, 0)[:2]
         forwarded = _ForwardedPublish((incarnation, number), term, publish)
         streams = self._streams.setdefault(node, {})
         stream = streams.get(group) or streams.setdefault(group, ReorderBuffer())
