@@ -105,6 +105,7 @@ class PartitionLeader:
             self.proposals,
             lambda: len(replica.topic.groups),
             self._request_housekeeping,
+            self._publishes.awaits_eviction,
         )
         self._queue_retention = QueueRetention(state, self.proposals, lambda: replica.topic.settings)
         self._orphans = OrphanedLeases(state, context.is_up, context.has_exited)

@@ -17,6 +17,9 @@ from node.records.entries import Command
 from node.state.machine import PartitionState
 from plait.wire.errors import PlaitError
 
+EVICTION_WAIT_MS = 1_000
+"""How long deadlines wait for an eviction. The bound keeps a steady overflow from postponing them for ever."""
+
 
 class LeaseExpiry:
     """Proposes the commands that end leases, during one term."""
@@ -29,8 +32,10 @@ class LeaseExpiry:
         proposals: ProposalQueue,
         partition_count: Callable[[], int],
         schedule_retry: Callable[[], None],
+        awaits_eviction: Callable[[], bool],
     ) -> None:
         """`schedule_retry` asks the leader to call `retry` later."""
+        self._awaits_eviction = awaits_eviction
         self._context = context
         self._state = state
         self._dispatcher = dispatcher
@@ -42,7 +47,10 @@ class LeaseExpiry:
 
     def deadlines_ms(self) -> list[int | None]:
         """Return the time of each subscription's next lease timeout, delayed delivery or TTL expiry."""
-        return [] if self._due_in_flight else [shared.next_deadline_ms() for shared in self._state.shared.values()]
+        if self._due_in_flight:
+            return []
+        deadlines = [shared.next_deadline_ms() for shared in self._state.shared.values()]
+        return [each and each + EVICTION_WAIT_MS for each in deadlines] if self._awaits_eviction() else deadlines
 
     def expire(self, log_time_ms: int) -> None:
         """Propose the command that processes elapsed lease timeouts, delivery delays and TTLs, if any."""

@@ -172,6 +172,7 @@ class PublishHandler:
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
         self.proposed_next = state.next_offset  # the offset after the last proposed record
         self._unleasable: deque[int] = deque()  # by batch, the first offset that cannot be leased until applied
+        self._newest_expiry_ms = 0  # the earliest in the last batch, if the queue has a length limit
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.stream_ids = IdAssigner(state)
         self.appends: dict[tuple[int, int], Promise[list[int]]] = {}
@@ -192,6 +193,15 @@ class PublishHandler:
     def leasable_next(self) -> int:
         """The offset below which records may be leased without waiting for their batches to commit."""
         return self._unleasable[0] if self._unleasable else self.proposed_next
+
+    def awaits_eviction(self) -> bool:
+        """Return whether the newest records have expired before the length limit could remove them.
+
+        RabbitMQ applies the limit first, which decides the reason in their dead letters.
+        """
+        if not 0 < self._newest_expiry_ms <= self.log_time_ms:
+            return False
+        return self.length.has_drops or self.length.must_evict(self.proposed_next)
 
     def offer(self, publish: Publish, now_ns: int) -> None:
         """Accept a publish for replication, hold it under backpressure, reject it, or answer it as a duplicate."""
@@ -472,6 +482,8 @@ class PublishHandler:
             batch = with_max_timestamp(batch, self.log_time_ms, append_time=True)
         parts = assigned(batch, self.proposed_next, self.term)
         attributes = self._attributes(publish)
+        if self.length.limit is not None:
+            self._newest_expiry_ms = min(filter(None, (each.expires_at_ms for each in attributes)), default=0)
         if publish.sizes:
             attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
         if publish.dropped:

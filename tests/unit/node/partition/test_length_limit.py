@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -13,7 +14,7 @@ from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.delivery.record_state import Blame, Loss
 from node.dispatch.consumer import Consumer
 from node.partition import length_limit
-from node.partition.mailbox import ConsumersGone, Submit
+from node.partition.mailbox import Alarm, ConsumersGone, Submit
 from node.partition.publish import ACCUMULATOR, Publish
 from node.records.entries import KIND_BATCH, Command, decode_commands, read_attributes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -127,6 +128,22 @@ def test_eviction_keeps_the_reservations_of_uncommitted_leases():
     assert [first for _, first, _ in queue.held] == [0]
     evicted = [each for entry in queue.group.log for each in commands_of(entry) if each[0] == Command.EVICT]
     assert [each[2] for each in evicted] == [[[1, 1]], [[2, 2]], [[3, 3]]]
+
+
+@pytest.mark.parametrize("alarm_before_commit", [True, False])
+def test_a_message_that_is_too_large_and_has_expired_leaves_as_overflow(alarm_before_commit):
+    queue = AmqpQueue({"x-max-length-bytes": 5, "x-message-ttl": 0, "x-max-priority": 5})
+    for size in (1, 9):
+        queue.publish([size], priority=1)  # its place in the queue is known only after the commit
+        queue.now_ms += 5
+        if alarm_before_commit:
+            queue.partition.post(Alarm())
+            queue.turn()
+        entries, queue.group.proposed = queue.group.proposed, []
+        queue.partition.apply(entries)
+        queue.partition.post(Alarm())
+        queue.commit()
+    assert queue.state.discards.snapshot() == {QUEUE_SUBSCRIPTION: {"expired": 1, "overflow": 1}}
 
 
 def commands_of(entry):
