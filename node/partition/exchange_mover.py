@@ -11,6 +11,7 @@ import trio
 
 from cluster.admission.rates import NS_PER_MS
 from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
+from cluster.model.features import PARITY_FEATURE
 from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
@@ -22,6 +23,7 @@ from node.state.dead_letter_outbox import (
     MOVE_BYTES,
     MOVE_RECORDS,
     ROUTED_PRODUCERS,
+    SEQUENCES,
     VIA_EXCHANGE,
     YIELD_HEADERS_MIN,
     DeadLetterSource,
@@ -32,7 +34,7 @@ from node.state.dead_letter_outbox import (
 from node.state.machine import PartitionState
 from node.state.routed_dead_letters import OutboxEntry, Route
 from plait.wire.batch import BatchBuilder, Record
-from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.errors import PlaitError, SequenceOutOfOrder, Unavailable
 from plait.wire.queue_arguments import keeps_unroutable_dead_letters
 from replication.runtime.actor import Promise
 
@@ -42,6 +44,10 @@ PENDING_COPIES_MAX = 20_000
 """The number of routed but unsent (range, target) pairs at which routing pauses."""
 SENDS_MAX = 32
 """Maximum batches that one partition builds and sends at a time."""
+PART_ATTEMPTS = 3
+"""Sends in a row to one target: the whole batch, the part that fits, and a part that it already has."""
+FULL_RETRY_MS = 10
+"""The first delay before a target at its length limit is tried again. It doubles up to MOVE_RETRY_MS."""
 ROUTING = -1
 """The key of the routing task among the tasks that send to a Raft group."""
 
@@ -98,16 +104,19 @@ class ExchangeMover:
 
     async def _run(self, key: int, step: Callable[[int], Awaitable[None]]) -> None:
         clock, warning = self._context.clock, BlockedWarning(self._origin.queue, self._context.clock)
+        full_ms = FULL_RETRY_MS
         try:
             while self._has_work(key):
                 try:
                     await step(self._term)
-                    self._tasks[key] = ""
+                    self._tasks[key], full_ms = "", FULL_RETRY_MS
                 except PlaitError as error:
                     target = self._router.queue_name(key)
                     self._tasks[key] = f"{target}: {error.message}" if target else error.message
                     warning.log(target, str(error))
-                    await clock.sleep_until(clock.monotonic_ns() + MOVE_RETRY_MS * NS_PER_MS)
+                    delay_ms = full_ms if "fits" in error.details else MOVE_RETRY_MS
+                    full_ms = min(2 * full_ms, MOVE_RETRY_MS)
+                    await clock.sleep_until(clock.monotonic_ns() + delay_ms * NS_PER_MS)
         finally:
             del self._tasks[key]
             if not self._tasks:
@@ -159,26 +168,39 @@ class ExchangeMover:
         return [targets, bool(matches) and not targets]
 
     async def _send(self, target: int, term: int) -> None:
-        """Send a target its oldest batch, and commit that it has stored it or no longer exists."""
-        routed, group, name = self._state.outbox.routed, self._origin.group, ""
-        batch = routed.pending[target][0]
+        """Send a target its oldest batch, and commit how much it has stored, or that it no longer exists."""
+        routed, name, part = self._state.outbox.routed, "", []
+        batch, sequence = routed.pending[target][0], routed.sequences.get(target, 0)
         if not self._context.is_deleted(target):
-            builder = BatchBuilder(
-                producer_id=ROUTED_PRODUCERS + group,
-                producer_epoch=0,
-                base_sequence=routed.sequences.get(target, 0),
-            )
             entries, name = batch.entries_for(target), await self._router.find_queue(target)
-            async with self._sends:
-                for entry in entries:
-                    await self._pack(builder, batch.route, entry)
-                if term != self._term:
-                    return
-                partition = TargetPartition(name, 0, target)
-                await self._context.send_dead_letters(partition, group, builder.build()).wait()
+            store = partial(self._store, TargetPartition(name, 0, target), term, sequence, batch.route, entries)
+            records = total = sum(each.records for each in entries)
+            for attempts_left in reversed(range(PART_ATTEMPTS)):
+                try:
+                    await store(records)
+                    break
+                except PlaitError as error:
+                    records = _acceptable_records(error, sequence)
+                    if not (attempts_left and 0 < records <= total and self._context.features() >= PARITY_FEATURE):
+                        raise
+            part = [[sequence, records]] if records < total else []
         if term == self._term:
-            moved = await self._submit([Command.DEAD_LETTERS_ROUTED, target, batch.number, name]).wait()
+            moved = await self._submit([Command.DEAD_LETTERS_ROUTED, target, batch.number, name, *part]).wait()
             self._traffic.dead_lettered_records += moved
+
+    async def _store(
+        self, to: TargetPartition, term: int, sequence: int, route: Route, entries: list[OutboxEntry], records: int
+    ) -> None:
+        """Publish the first `records` of `entries`, unless the term has ended."""
+        group = self._origin.group
+        builder = BatchBuilder(producer_id=ROUTED_PRODUCERS + group, producer_epoch=0, base_sequence=sequence)
+        async with self._sends:
+            for entry in entries:
+                await self._pack(builder, route, entry._replace(last=min(entry.last, entry.first + records - 1)))
+                if (records := records - entry.records) <= 0:
+                    break
+            if term == self._term:
+                await self._context.send_dead_letters(to, group, builder.build()).wait()
 
     async def _pack(self, builder: BatchBuilder, route: Route, entry: OutboxEntry) -> None:
         origin, reason, offset = self._origin, REASONS[entry.reason], entry.first
@@ -193,6 +215,16 @@ class ExchangeMover:
                 offset += 1
                 if len(record.headers) >= YIELD_HEADERS_MIN:
                     await trio.lowlevel.checkpoint()
+
+
+def _acceptable_records(error: PlaitError, sequence: int) -> int:
+    """Return how many records of a refused batch to send instead, or 0.
+
+    A target that is ahead has a part from an earlier attempt. That part may not be committed, so it is sent again.
+    """
+    if isinstance(error, SequenceOutOfOrder):
+        return int(error.details.get("expected", sequence) - sequence) % SEQUENCES
+    return int(error.details.get("fits", 0))
 
 
 def _size_bytes(record: Record) -> int:

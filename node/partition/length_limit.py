@@ -3,8 +3,8 @@
 A message is ready unless it is leased, delayed, locked or on its way out of the queue. The leader counts
 uncommitted batches as ready and its uncommitted leases and evictions as not, so a limit is exact under a burst.
 
-A rejecting queue checks each batch before it is proposed. A batch of dead letters has a sequence number and cannot
-be split, so the queue stores it and drops those that do not fit.
+A rejecting queue checks each batch before it is proposed. It stores a batch of at-most-once dead letters whole,
+and drops those that do not fit. Of other routed dead letters, it tells the sender how many fit.
 
 An evicting queue stores everything, offers it to the
 consumers, and then evicts from the head of the delivery order, whatever made it too long.

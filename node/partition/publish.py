@@ -428,15 +428,22 @@ class PublishHandler:
         except PlaitError as error:
             return error
         header, batch = publish.header, (publish.header.count, publish.sizes, self.proposed_next)
-        if header.producer_id >= ROUTED_PRODUCERS and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
+        is_routed = header.producer_id >= ROUTED_PRODUCERS
+        if is_routed and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
             if not limit.is_quorum:  # which takes such dead letters even if it is full
                 publish.dropped = list(self.length.rejected(*batch))
             return None
-        if next(self.length.rejected(*batch), None) is None:
+        fits = next(self.length.rejected(*batch), header.count)
+        if not fits and is_routed and limit.records != 0:  # one that can never fit must not block the others
+            fits = int(self.length.admits_oversized(1, publish.sizes[:1], self.proposed_next))
+        if fits == header.count:
             return None
-        if ACCUMULATOR not in publish.client and self.length.admits_oversized(*batch):  # or it would never fit
-            return None
-        return self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
+        if not (is_routed or ACCUMULATOR in publish.client) and self.length.admits_oversized(*batch):
+            return None  # or it would never fit
+        full = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
+        if is_routed:
+            full.details["fits"] = fits
+        return full
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)

@@ -192,8 +192,9 @@ class Command(IntEnum):
     the targets of the head of the outbox (node/state/routed_dead_letters.py). Records with none are discarded.
     """
     DEAD_LETTERS_ROUTED = 131
-    """(target group, batch number, queue): confirm that a target stored a routed batch. An empty queue name says
-    that the target was deleted instead.
+    """(target group, batch number, queue, [sequence, records]): confirm that a target stored a routed batch. An
+    empty queue name says that the target was deleted instead. The last field is optional, needs PARITY_FEATURE,
+    and confirms only the first records.
     """
     REDRIVE_PASSED = 72
     """(subscription, number): confirm that the next partition received the redrive's unused limit."""

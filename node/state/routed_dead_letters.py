@@ -3,7 +3,7 @@
 The leader routes the head of the outbox once and writes the chosen targets to the log as a `RoutedBatch`. Each
 target then gets its part of each batch in order, from an idempotent producer with one sequence per target. A new
 leader therefore resends the same records under the same sequence number, whatever the bindings are by then, and a
-full target does not delay the others.
+full target does not delay the others. A target with a length limit can take its part in several steps.
 """
 
 from __future__ import annotations
@@ -84,12 +84,22 @@ class RoutedDeadLetters:
             self.pending.setdefault(target, deque()).append(batch)
         self.copies += sum(len(each.targets) for each in batch.ranges)
 
-    def complete(self, target: int, number: int, *, stored: bool) -> list[RoutedRange]:
-        """Remove a target's oldest batch, if it has that number. Return the ranges with no targets left."""
+    def complete(
+        self, target: int, number: int, *, stored: bool, part: list[int] | None = None
+    ) -> list[RoutedRange]:
+        """Remove a target's oldest batch, if it has that number. Return the ranges with no targets left.
+
+        With `part`, which is [the target's next sequence number, records], remove only its first records.
+        """
         batches = self.pending.get(target)
         if not batches or batches[0].number != number:
             return []
-        ranges = [each for each in batches.popleft().ranges if target in each.targets]
+        if part is None:
+            ranges = [each for each in batches.popleft().ranges if target in each.targets]
+        elif part[0] == self.sequences.get(target, 0):
+            ranges = self._split(batches[0].ranges, target, part[1])
+        else:
+            return []
         if not batches:
             del self.pending[target]
         if stored:
@@ -100,6 +110,20 @@ class RoutedDeadLetters:
             each.stored |= stored
         self.copies -= len(ranges)
         return [each for each in ranges if not each.targets]
+
+    def _split(self, ranges: list[RoutedRange], target: int, records: int) -> list[RoutedRange]:
+        """Return the ranges of a target's first `records`, after splitting the one in which they end."""
+        taken = []
+        for index, each in enumerate(ranges):
+            if records and target in each.targets:
+                if records < each.entry.records:
+                    rest = each.entry._replace(first=each.entry.first + records)
+                    ranges.insert(index + 1, RoutedRange(rest, set(each.targets), each.stored))
+                    each.entry = each.entry._replace(last=rest.first - 1)
+                    self.copies += len(each.targets)
+                taken.append(each)
+                records -= each.entry.records
+        return taken
 
     def unfinished(self) -> list[RoutedBatch]:
         """Return the batches that some target has yet to store, oldest first, without their finished ranges."""

@@ -70,10 +70,12 @@ def route(
         outbox.routed.sequences.pop(target, None)
 
 
-def routed(state: State, _: int, log_time_ms: int, target: int, number: int, queue: str) -> int:
+def routed(
+    state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None
+) -> int:
     """Confirm a routed batch for one target. Return how many records have now reached all their targets."""
     moved = 0
-    for each in state.outbox.routed.complete(target, number, stored=bool(queue)):
+    for each in state.outbox.routed.complete(target, number, stored=bool(queue), part=part):
         if each.stored:
             state.outbox.records -= each.entry.records
             moved += state.shared[QUEUE_SUBSCRIPTION].finish_dead_letters(*each.entry[:2], queue=queue)

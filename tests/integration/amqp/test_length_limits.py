@@ -144,16 +144,26 @@ def test_a_full_quorum_queue_still_takes_dead_letters(channel):
         wait_until(lambda number=number: ready(channel, "dead") == number + 1)
 
 
-def test_at_least_once_dead_letters_wait_for_a_queue_that_is_smaller_than_their_batch(channel):
-    channel.queue_declare("dead", arguments={"x-max-length": 2} | REJECT)
+@pytest.mark.parametrize(
+    ("limit", "sizes", "taken"),
+    [
+        ({"x-max-length": 4}, [1] * 10, 4),
+        ({"x-max-length": 4} | QUORUM, [1] * 10, 5),
+        ({"x-max-length-bytes": 10}, [3, 3, 3, 3, 20, 1, 1], 3),
+    ],
+)
+def test_at_least_once_dead_letters_fill_their_target_and_the_rest_wait(broker, channel, limit, sizes, taken):
+    channel.queue_declare("dead", durable=True, arguments=limit | REJECT)
     strategy = {"x-dead-letter-strategy": "at-least-once"}
     channel.queue_declare("q", durable=True, arguments=DEAD_LETTERS | QUORUM | REJECT | strategy)
-    burst(channel, [1] * 10)
-    Inbox(channel).wait(10)
-    for tag in (5, 10):
-        channel.basic_nack(tag, multiple=True, requeue=False)
-        wait_until(lambda: ready(channel, "dead"))
-    assert Inbox(channel, "dead").wait(10) == list(range(10))
+    burst(channel, sizes)
+    Inbox(channel).wait(len(sizes))
+    channel.basic_nack(1, requeue=False)
+    wait_until(lambda: ready(channel, "dead"))
+    channel.basic_nack(len(sizes), multiple=True, requeue=False)
+    wait_until(lambda: "dead letters wait" in broker.log.read_text() and ready(channel, "dead") >= taken)
+    assert ready(channel, "dead") == taken
+    assert Inbox(channel, "dead").wait(len(sizes)) == list(range(len(sizes)))
 
 
 def test_a_native_batch_that_exceeds_the_limit_gets_an_empty_queue(broker, channel):

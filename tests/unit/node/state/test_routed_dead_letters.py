@@ -67,18 +67,23 @@ class Model(RuleBasedStateMachine):
         self.history.append([Command.ROUTE_DEAD_LETTERS, ROUTE, choices, []])
         self.apply(*self.history[-1])
 
-    @rule(target_group=TARGETS, stored=st.booleans())
-    def confirm(self, target_group, stored):
+    @rule(target_group=TARGETS, stored=st.booleans(), records=st.integers(0, 3))
+    def confirm(self, target_group, stored, records):
         if not self.owed[target_group]:
             return
         number = self.log.state.outbox.routed.pending[target_group][0].number
-        offsets = set(self.owed[target_group].pop(0))
+        batch, part = self.owed[target_group][0], []
+        if stored and 0 < records < len(batch):
+            offsets, part = set(batch[:records]), [[self.sent[target_group], records]]
+            del batch[:records]
+        else:
+            offsets = set(self.owed[target_group].pop(0))
         if stored:
             self.stored |= offsets
             self.sent[target_group] += len(offsets)
         finished = offsets - self.pending()
         self.discarded["dead-letter-unroutable"] += len(finished - self.stored)
-        self.history.append([Command.DEAD_LETTERS_ROUTED, target_group, number, "dead" if stored else ""])
+        self.history.append([Command.DEAD_LETTERS_ROUTED, target_group, number, "dead" if stored else "", *part])
         assert self.apply(*self.history[-1]) == len(finished & self.stored)
 
     @precondition(lambda self: self.history)
