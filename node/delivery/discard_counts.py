@@ -40,6 +40,8 @@ class DiscardCounts:
 
     def __init__(self, snapshot: Mapping[str, Mapping[str, int]]) -> None:
         self._totals = {name: Counter(counts) for name, counts in snapshot.items()}
+        self.node_totals: dict[int, tuple[int, int]] = {}
+        """By node, its newest incarnation that dropped refused messages, and how many of those are counted."""
         self.unreported: Counter[tuple[str, str]] = Counter()
         """Records by (subscription, reason) that are not in the metrics and the log yet. Not replicated."""
 

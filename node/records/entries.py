@@ -98,7 +98,7 @@ class Command(IntEnum):
     DEAD_LETTERED = 12
     """(subscription, first, last): confirm that the head of the outbox reached the dead-letter queue."""
     COUNT_DISCARDS = 270
-    """(subscription, reason, records): count messages that were dropped before they were stored."""
+    """(incarnation, total): count the messages that a run of a node has dropped because the queue was full."""
     CONFIGURE = 13
     """(subscription, [max_deliveries, dead_letters, expired_dead_letters]): set the dead-letter rules."""
     REJECT = 14

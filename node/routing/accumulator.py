@@ -18,10 +18,9 @@ from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.features import PARITY_FEATURE
-from node.delivery.discard_counts import OVERFLOW
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.publish import ACCUMULATOR, PUBLISH_WAIT_MS, Published
-from node.records.entries import Command
+from node.routing.drop_counter import DropCounter
 from node.routing.publish_forwarder import (
     NS_PER_MS,
     FlowControl,
@@ -32,8 +31,6 @@ from node.routing.publish_forwarder import (
     unknown_outcome_error,
 )
 from node.routing.rpc_client import RpcClient
-from node.rpc.partition import CommandRpc
-from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.errors import BadRequest, BatchInvalid, NotFound, Overloaded, PlaitError
 from replication.runtime.actor import Actor, Promise
@@ -77,6 +74,7 @@ class Accumulator(Actor):
         self._owner = owner
         self._group = topic.groups[partition]
         self._partition_name = f"{topic.name}/{partition}"
+        self._drops = DropCounter(owner.forwarder, owner.rpc, self._group, self._partition_name)
         self._waiting: dict[str, deque[Copy]] = {}  # by client, in the order in which clients are served
         self._waiting_count = 0
         self._waiting_bytes = 0
@@ -202,7 +200,8 @@ class Accumulator(Actor):
         reason = error.details.get("reason")
         if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
             refused = copies + self._take_parts(partial(_fits_no_better, copies[0]))
-            self._count_dropped(sum(copy.flow is not None and copy.flow.unacknowledged for copy in refused))
+            if self._owner.catalogue.features >= PARITY_FEATURE:
+                self._drops.add(sum(copy.flow is not None and copy.flow.unacknowledged for copy in refused))
             _reject(refused, error)
             return 0
         held, failed = copies + self._take_parts(lambda _: True), []
@@ -246,12 +245,6 @@ class Accumulator(Actor):
         for oldest in [queue[0] for queue in self._waiting.values()]:
             if oldest.flow is not None:
                 oldest.flow.on_wait(error, oldest)
-
-    def _count_dropped(self, count: int) -> None:
-        """Add refused messages, whose publishers will not learn of it, to the queue's discards."""
-        if count and self._owner.catalogue.features >= PARITY_FEATURE:
-            command = [Command.COUNT_DISCARDS, QUEUE_SUBSCRIPTION, OVERFLOW, count]
-            self._owner.rpc.call(self._group, CommandRpc(command))
 
 
 def too_many_waiting_error(place: str) -> Overloaded:

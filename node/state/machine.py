@@ -222,6 +222,7 @@ class PartitionState:
             },
             "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
+            "dropped_by": [[node, *each] for node, each in sorted(self.discards.node_totals.items())],
             "heeded": self.barrier_version,
             "imported": self.imported.snapshot(),
             "lost_several": {
@@ -273,6 +274,7 @@ class PartitionState:
         state.outbox.target = DeadLetterTarget(*parts.get("direction", NO_TARGET))
         state.redrive = Redrive.restored(parts.get("redrive", []))
         state.discards = DiscardCounts(parts.get("discards", {}))
+        state.discards.node_totals = {node: (run, total) for node, run, total in parts.get("dropped_by", ())}
         state.barrier_version = parts.get("heeded", 0)
         state.usage = QueueUsage.restored(parts.get("usage", ()))
         state.compaction = CompactionState.restored(parts.get("compacted", ()))

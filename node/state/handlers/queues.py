@@ -7,7 +7,9 @@ from typing import Any
 from node.delivery import overflow, purge
 from node.delivery.discard_counts import OVERFLOW, PURGED
 from node.delivery.record_state import Rules
+from node.state.forward_dedup import NODE_BITS
 from node.state.handlers.interface import State
+from node.state.subscriptions import QUEUE_SUBSCRIPTION
 from node.structures.incremental_free import free_chunk
 
 QueueLimits = tuple[int | None, int | None]
@@ -24,8 +26,12 @@ def settings_barrier(state: State, _: int, log_time_ms: int, version: int) -> No
     state.barrier_version = max(state.barrier_version, version)
 
 
-def count_discards(state: State, _: int, log_time_ms: int, subscription: str, reason: str, records: int) -> None:
-    state.shared[subscription].dropped_now[reason] += records
+def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, total: int) -> None:
+    node, known = incarnation >> NODE_BITS, state.discards.node_totals
+    newest, counted = known.get(node, (0, 0))
+    if (incarnation, total) > (newest, counted):
+        known[node] = incarnation, total
+        state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += total - (counted if incarnation == newest else 0)
 
 
 def purge_step(

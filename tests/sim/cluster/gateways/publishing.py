@@ -11,14 +11,24 @@ from node.broker.exchange_publisher import is_queue_full
 from node.partition.publish import Published
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import Closed, PlaitError
+from plait.wire.queue_arguments import parse_declaration
 from replication.runtime.actor import Promise
-from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, UNACKNOWLEDGED, Client, Workload, outcome, until
+from tests.sim.cluster.gateways.workload import (
+    ACKNOWLEDGED,
+    POLL_S,
+    UNACKNOWLEDGED,
+    Client,
+    Workload,
+    outcome,
+    until,
+)
 
 if TYPE_CHECKING:
     from tests.sim.cluster.gateways.world import GatewayWorld
 
 PIPELINE_MAX = 60
 """Publishes without an outcome at which a client pauses. More than admission lets one producer queue."""
+DEAD_LENGTH_MAX = 4
 FOLLOW_UP_S = 0.01
 """A pause after which a part of a burst is stored, so that more publishes could overtake a refused part."""
 
@@ -93,25 +103,48 @@ class Fanout(_Publishing):
         self.declare("healthy", {"max_publish_records_per_s": self.random.choice((None, 100))})
         self.limit = self.random.choice((1, 20))
         self.declare("full", {"max_backlog_records": self.limit, "attributes": {"amqp.x-max-length": self.limit}})
+        bounded = {"x-queue-type": "quorum", "x-overflow": "reject-publish"}
+        dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead", "x-message-ttl": 1}
+        strict = {"x-dead-letter-strategy": "at-least-once", "x-max-length": 30}
+        self.declare("expiring", amqp_settings(bounded | dead_letters | strict))
+        self.declare("dead", amqp_settings(bounded | {"x-max-length": DEAD_LENGTH_MAX}))
+        self.logs["dead"].on_record = self._check_dead_letter
+
+    def _check_dead_letter(self, offset: int) -> None:
+        dead = self.logs["dead"]
+        if dead.values[offset] != self.logs["expiring"].values[offset]:
+            self.broken(f"dead: {dead.values[offset]!r} is out of order or a duplicate")
+        if len(dead.unsettled()) > DEAD_LENGTH_MAX + 1:
+            self.broken(f"dead: it holds {len(dead.unsettled())} messages, and its limit is {DEAD_LENGTH_MAX}")
+
+    def between_bursts(self, client: Client, pending: list[Promise[Any]]) -> None:
+        if not client.number:
+            client.broker.queues.purge("dead")
 
     def send(self, client: Client) -> Sent:
         value, flow = client.next_value(), (ACKNOWLEDGED, UNACKNOWLEDGED, None)[client.number]
+        if flow is ACKNOWLEDGED:
+            client.route(["expiring"], value, (), flow)
         return Sent(client, [value], client.route(["healthy", "full"], value, (), flow), flow is not None)
 
     async def finish(self, client: Client) -> None:
         self.check_outcomes("healthy")
+        while self.logs["expiring"].queue.backlog_records(self.logs["expiring"].state.next_offset):
+            await outcome(client.broker.queues.purge("dead"))
+            await trio.sleep(POLL_S)
+        await until(lambda: self.logs["dead"].values == self.logs["expiring"].values)
         full = self.logs["full"]
         if len(full.values) > self.limit:
             self.broken(f"full: it stores {len(full.values)} messages, and its limit is {self.limit}")
         for sent in self.sent:
             if sent.must_be_stored and sent.error and not is_queue_full(sent.error) and not sent.client.life.dead:
                 self.broken(f"{sent.values[0]!r} failed with {sent.error!r} instead of waiting")
-        # A count is not resent if its outcome is unknown, so it is exact only without faults.
-        dropped = sum(each.client.number == 1 and each.values[0] not in full.values for each in self.sent)
-        counted, room = full.discarded(), self.limit - len(full.values)
+        lost = [each for each in self.sent if each.client.number == 1 and each.values[0] not in full.values]
+        dropped, room = len(lost), self.limit - len(full.values)
         for _ in range(room + 3):
             client.route(["full"], client.next_value(), (), UNACKNOWLEDGED)
-        await until(lambda: full.discarded() >= counted + 3)
+        # A node that stops loses the count that it has not committed.
+        await until(lambda: full.discarded() >= sum(not each.client.life.dead for each in lost) + 3)
         self.reached("refused message counted")
         if full.discarded() > dropped + 3:
             self.broken(f"full: it counts {full.discarded()} discards, but dropped {dropped + 3} messages")
@@ -154,6 +187,10 @@ class Lanes(_Publishing):
                 for later in self.sent[number : sent.refused_after]:
                     if later.values[0].split()[0] == connection and later.values[0] in stored:
                         self.broken(f"events: {later.values[0]!r} overtook {sent.values[0]!r}: {sent.error!r}")
+
+
+def amqp_settings(arguments: dict[str, Any]) -> dict[str, Any]:
+    return parse_declaration("", "/", arguments, durable=True, auto_delete=False).settings()
 
 
 def is_refusal(error: Exception | None) -> bool:

@@ -1,0 +1,43 @@
+"""Adds the messages that a full queue refused to its discards, if their publishers will not learn of it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from node.records.entries import Command
+from node.routing.publish_forwarder import NS_PER_MS, PublishForwarder
+from node.routing.rpc_client import RpcClient
+from node.rpc.partition import IdempotentCommandRpc
+from replication.runtime.actor import Actor, Promise
+
+RETRY_MS = 250
+
+
+class DropCounter(Actor):
+    """Sends this node's running total for one partition until it is committed, so a retry counts nothing twice."""
+
+    def __init__(self, forwarder: PublishForwarder, rpc: RpcClient, group: int, name: str) -> None:
+        super().__init__(forwarder.host, f"drops/{name}")
+        self._forwarder = forwarder
+        self._rpc = rpc
+        self._group = group
+        self._total = self._committed = 0
+
+    def add(self, count: int) -> None:
+        if count and self._total == self._committed:
+            self.post(None, always=True)
+        self._total += count
+
+    def handle(self, messages: list[Any]) -> None:
+        if not (self._rpc.stopped or self._forwarder.is_deleted(self._group)):
+            request = IdempotentCommandRpc([Command.COUNT_DISCARDS, self._forwarder.incarnation, self._total])
+            self._rpc.call(self._group, request).then(partial(self._on_result, self._total))
+
+    def _on_result(self, total: int, sent: Promise[Any]) -> None:
+        if sent.error is not None:
+            self.host.alarm(self._forwarder.now_ns() + RETRY_MS * NS_PER_MS, self, None)
+            return
+        self._committed = total
+        if total < self._total:
+            self.post(None, always=True)
