@@ -10,12 +10,14 @@ from gateways.redis.errors import RedisError, text
 from gateways.redis.keys import Keys, type_of
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
-from gateways.redis.table import Command, Handlers
+from gateways.redis.table import Command, Handlers, Lane
 from node.broker import ChangeKeys
 from plait.wire.errors import NotFound, WrongKind
 
 CONDITIONS = {b"NX": "persistent", b"XX": "volatile", b"GT": "later", b"LT": "earlier"}
 MISSING, PERSISTENT = -2, -1
+TRAILING_MS_MIN = 1_000
+"""A nearer deadline may delete the key before the next command, which must therefore wait."""
 
 
 def expire_time_ms(request: Request, argument: bytes, deadline: str, unit_ms: int, positive: bool = False) -> int:
@@ -69,11 +71,24 @@ async def _change_deadline(request: Request, change: ChangeKeys) -> int:
         return 0
 
 
+def _targets(deadline: str, unit_ms: int, request: Request) -> list[bytes] | None:
+    """Let an unconditional EXPIRE of a stream trail. It has the same effect before and after an XADD."""
+    _, key, argument, *options = request.args
+    time_ms = expire_time_ms(request, argument, deadline, unit_ms)
+    if deadline == "at":
+        time_ms -= request.session.env.clock.wall_ms()
+    return [key] if time_ms >= TRAILING_MS_MIN and not options and Keys(request.session).cached(key) else None
+
+
+def _expire_command(deadline: str, unit_ms: int) -> Command:
+    return Command(partial(expire, deadline, unit_ms), -3, Lane.EXPIRE, partial(_targets, deadline, unit_ms))
+
+
 HANDLERS: Handlers = {
-    "EXPIRE": Command(partial(expire, "after", 1_000), -3),
-    "PEXPIRE": Command(partial(expire, "after", 1), -3),
-    "EXPIREAT": Command(partial(expire, "at", 1_000), -3),
-    "PEXPIREAT": Command(partial(expire, "at", 1), -3),
+    "EXPIRE": _expire_command("after", 1_000),
+    "PEXPIRE": _expire_command("after", 1),
+    "EXPIREAT": _expire_command("at", 1_000),
+    "PEXPIREAT": _expire_command("at", 1),
     "PERSIST": Command(persist, 2),
     "TTL": Command(partial(ttl, "after", 1_000), 2),
     "PTTL": Command(partial(ttl, "after", 1), 2),

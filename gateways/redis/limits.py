@@ -13,9 +13,14 @@ LINE_BYTES_MAX: Final = 64 * 1024
 LOGIN_BYTES_MAX: Final = 16 * 1024
 """Maximum size of an incomplete command before the client has logged in."""
 HELD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Bytes of unanswered commands per connection above which reading pauses."""
 COMMANDS_MAX: Final = 4_096
-"""Unanswered commands per connection above which reading pauses."""
+"""The size and number of a connection's unanswered commands above which parsing pauses."""
+READ_AHEAD_BYTES_MAX: Final = 64 * 1024 * 1024
+NODE_READ_AHEAD_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Unparsed input of a connection, and of all, above which reading pauses.
+
+A client that cannot send its whole pipeline within its timeout sends it again.
+"""
 UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Unread replies of all connections above which a pipeline waits for its client to read."""
 MESSAGE_CHARACTERS_MAX: Final = 2_000

@@ -7,8 +7,9 @@ from functools import partial
 from gateways.redis.errors import RedisError, text
 from gateways.redis.replies import Push, Reply, Several
 from gateways.redis.session import Request, Session
-from gateways.redis.table import Command, Handlers
+from gateways.redis.table import Command, Handlers, Lane
 from node.broker import SubscriptionKind
+from node.broker.pubsub import ORDERED_BYTES_MAX
 
 CHANNEL, PATTERN, SHARD = SubscriptionKind
 
@@ -76,6 +77,10 @@ def publish(kind: SubscriptionKind, request: Request) -> Reply:
     return request.broker.pubsub.publish(kind, channel, message)
 
 
+def _targets(request: Request) -> tuple[()] | None:
+    return () if len(request.args[2]) <= ORDERED_BYTES_MAX else None
+
+
 def channels(kind: SubscriptionKind, request: Request) -> Reply:
     _, subcommand, *patterns = request.args
     if len(patterns) > 1:
@@ -102,8 +107,8 @@ HANDLERS: Handlers = {
     "UNSUBSCRIBE": Command(partial(unsubscribe, CHANNEL), -1),
     "PUNSUBSCRIBE": Command(partial(unsubscribe, PATTERN), -1),
     "SUNSUBSCRIBE": Command(partial(unsubscribe, SHARD), -1),
-    "PUBLISH": Command(partial(publish, CHANNEL), 3),
-    "SPUBLISH": Command(partial(publish, SHARD), 3),
+    "PUBLISH": Command(partial(publish, CHANNEL), 3, Lane.PUBLISH, _targets),
+    "SPUBLISH": Command(partial(publish, SHARD), 3, Lane.PUBLISH, _targets),
     "PUBSUB CHANNELS": Command(partial(channels, CHANNEL), -2),
     "PUBSUB SHARDCHANNELS": Command(partial(channels, SHARD), -2),
     "PUBSUB NUMSUB": Command(partial(count_subscribers, CHANNEL), -2),

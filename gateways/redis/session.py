@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from types import CoroutineType
 from typing import Any, TypeVar, cast
@@ -16,8 +16,9 @@ from gateways.common.session import Driver
 from gateways.redis import limits
 from gateways.redis.errors import RedisError, translate
 from gateways.redis.metrics import Counters
+from gateways.redis.overlap import Overlap
 from gateways.redis.parser import Parsed, Parser, ProtocolError
-from gateways.redis.replies import Push, Reply, Several, Status, encode
+from gateways.redis.replies import Push, Reply, Several, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
 from node.broker.auth import Login
@@ -35,7 +36,7 @@ WHILE_SUBSCRIBED = frozenset(
 )
 HTTP_WORDS = (b"POST", b"HOST:")
 """A web page can send an HTTP request whose body has inline commands. These words end the connection first."""
-QUEUED = Status("QUEUED")
+QUEUED = b"+QUEUED\r\n"
 
 
 @dataclass(slots=True)
@@ -54,6 +55,8 @@ class Context:
     states: dict[object, Any] = field(default_factory=dict)
     unread_bytes: int = 0
     """The output that waits in full write buffers."""
+    unparsed_bytes: int = 0
+    trailing_commands: int = 0
 
 
 class Request:
@@ -83,7 +86,7 @@ class Request:
 class Transaction:
     """The commands queued since MULTI."""
 
-    requests: list[Request] = field(default_factory=list)
+    requests: deque[Request] = field(default_factory=deque)
     size_bytes: int = 0
     failed: bool = False
 
@@ -118,8 +121,14 @@ class Session(PipelinedSession[Parsed, Request]):
         self.last_command = ""
         self.logged_in = False
         self._parser = Parser()
-        self._overlapping: Command | None = None
-        """The command that may start while the running ones have no reply."""
+        self._unparsed: deque[bytes] = deque()
+        self._unparsed_bytes = 0
+        self._is_parsing = False
+        self._overlap = Overlap(context)
+        self.executing: deque[Request] = deque()
+        """The commands that EXEC has yet to start."""
+        self.queued_unsent = 0
+        """The QUEUED replies that are held back, so that a slow EXEC can show progress."""
         self.deferred = bytearray()
         """Pushes that follow the next reply."""
         self._protocol_error: RedisError | None = None
@@ -135,22 +144,17 @@ class Session(PipelinedSession[Parsed, Request]):
 
     @property
     def buffered_bytes(self) -> int:
-        return self._parser.pending_bytes
+        return 0 if self._unparsed else self._parser.pending_bytes
 
     def receive(self, data: Buffer) -> None:
         if self.closing or self._protocol_error:
             return
         self.bytes_received += len(data)
-        parsed: deque[Parsed] = deque()
-        try:
-            if not self.logged_in and self._parser.pending_bytes > limits.LOGIN_BYTES_MAX:
-                raise ProtocolError("unauthenticated bulk length")
-            self._parser.feed(bytes(data), parsed)
-        except ProtocolError as error:
-            self._protocol_error = RedisError(f"ERR Protocol error: {error}")
-        for command in parsed:
-            self._held_bytes += command[1]
-        self._waiting += parsed
+        if self._unparsed or super()._is_input_full():
+            self._unparsed.append(bytes(data))
+            self._count_unparsed(len(data))
+        else:
+            self._parse(bytes(data))
         self.proceed()
 
     def proceed(self) -> None:
@@ -164,11 +168,14 @@ class Session(PipelinedSession[Parsed, Request]):
                     request = running.popleft()
                     self._held_bytes -= request.size_bytes
                     if (not self.replies_to_drop or request.pushed) and not self._client_left:
-                        self.write_buffer.append((output,))
+                        if output is QUEUED:
+                            self.queued_unsent += 1
+                        else:
+                            self.send_part(output)
                     if self.replies_to_drop:
                         self.replies_to_drop -= 1
                     if self.deferred:
-                        self.write_buffer.append((bytes(self.deferred),))
+                        self.send_part(bytes(self.deferred))
                         self.deferred.clear()
                 if not waiting or self._finishing or (self.write_buffer.full and not self._may_overfill()):
                     break
@@ -181,7 +188,13 @@ class Session(PipelinedSession[Parsed, Request]):
             self._dispatching = False
         if self._unread_bytes:
             self._count_unread()
-        if self._input_ended and (self.blocked or not (running or waiting)):
+        if self._unparsed and not (self._is_parsing or super()._is_input_full()):
+            self._is_parsing = True
+            self.node.tasks.spawn("redis input", self._parse_next)
+        is_idle = not (running or waiting or self._unparsed)
+        if self.queued_unsent and is_idle and (self._input_ended or not self._parser.pending_bytes):
+            self.send_queued(self.queued_unsent)  # the client may be waiting for them
+        if self._input_ended and (self.blocked or is_idle):
             self.disconnect()
         elif not running:
             if self._finishing:
@@ -198,7 +211,7 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def close(self) -> None:
         """Redis would have run the commands that it has received, so they outlive a client that leaves."""
-        if self._waiting and self.established and not (self._dismissed or self.blocked):
+        if (self._waiting or self._unparsed) and self.established and not (self._dismissed or self.blocked):
             self._client_left = True
             self.end_input()
         else:
@@ -213,7 +226,7 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def end(self, error: PlaitError) -> None:
         """Send the error only if the client cannot take it for the reply to another command."""
-        if not (self._running or self._waiting or isinstance(error, TimedOut)):
+        if not (self._running or self._waiting or self._unparsed or isinstance(error, TimedOut)):
             self.push(RedisError(f"ERR {error.message}"))
         self.disconnect(error.message)
 
@@ -226,6 +239,10 @@ class Session(PipelinedSession[Parsed, Request]):
     @property
     def waits(self) -> bool:
         return bool(self._running) and self._running[0].waits
+
+    def upcoming(self) -> Iterator[list[bytes]]:
+        """Iterate over the commands that follow the running ones in the transaction or pipeline."""
+        return (each.args for each in self.executing) if self.executing else (each[0] for each in self._waiting)
 
     def unblock(self, reply: Reply) -> bool:
         """Cancel the blocking command and give it `reply`. Return False if there is none."""
@@ -254,13 +271,20 @@ class Session(PipelinedSession[Parsed, Request]):
         """Send a reply after that of the running command, unless it blocks. The caller must bound the output."""
         if self._running and not self.blocked:
             self.deferred += encode(reply, self.protocol)
-        elif not self.closing:
-            self.write_buffer.append((encode(reply, self.protocol),))
+        else:
+            self.send_part(encode(reply, self.protocol))
 
     def send_part(self, data: bytes) -> None:
         """Send the beginning of the running command's reply. The caller must bound the output."""
+        if self.queued_unsent:
+            self.send_queued(self.queued_unsent)
         if not (self.closing or self._client_left):
             self.write_buffer.append((data,))
+
+    def send_queued(self, count: int) -> None:
+        self.queued_unsent -= count
+        if not (self.closing or self._client_left):
+            self.write_buffer.append((QUEUED * count,))
 
     def log_in(self, login: Login) -> None:
         """Continue with a completed login. A change of user replaces the broker session."""
@@ -296,9 +320,48 @@ class Session(PipelinedSession[Parsed, Request]):
         del self.context.sessions[self.number]
         self.context.unread_bytes -= self._unread_bytes
         self._unread_bytes = 0
+        self._drop_unparsed()
         self._parser = Parser()
         self.transaction = None
         self.clear_states()
+
+    def _parse(self, data: bytes) -> None:
+        parsed: deque[Parsed] = deque()
+        try:
+            if not self.logged_in and self._parser.pending_bytes > limits.LOGIN_BYTES_MAX:
+                raise ProtocolError("unauthenticated bulk length")
+            self._parser.feed(data, parsed)
+        except ProtocolError as error:
+            self._protocol_error = RedisError(f"ERR Protocol error: {error}")
+            self._drop_unparsed()
+        for command in parsed:
+            self._held_bytes += command[1]
+        self._waiting += parsed
+
+    async def _parse_next(self) -> None:
+        """Parse one read's worth of input per task, so that other connections get their turns."""
+        self._is_parsing = False
+        if self._unparsed:
+            self._count_unparsed(-len(self._unparsed[0]))
+            self._parse(self._unparsed.popleft())
+            self.proceed()
+
+    def _count_unparsed(self, size_bytes: int) -> None:
+        self._unparsed_bytes += size_bytes
+        self.context.unparsed_bytes += size_bytes
+
+    def _drop_unparsed(self) -> None:
+        self._unparsed.clear()
+        self._count_unparsed(-self._unparsed_bytes)
+
+    def _is_input_full(self) -> bool:
+        if not (self._unparsed or super()._is_input_full()):
+            return False
+        return (
+            not self.logged_in
+            or self._unparsed_bytes >= limits.READ_AHEAD_BYTES_MAX
+            or self.context.unparsed_bytes >= limits.NODE_READ_AHEAD_BYTES_MAX
+        )
 
     def _may_overfill(self) -> bool:
         """A client may write a whole pipeline before it reads, and would wait forever for the broker to read."""
@@ -314,12 +377,11 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
-        if self._running and self._overlapping is None:
-            return False
+        running = len(self._running)
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)
-            if self._running and command is not self._overlapping:
+            if running and not self._overlap.admits(request, running, len(self._waiting) - 1):
                 return False
             self._admit(command, request)
         except RedisError as error:
@@ -332,9 +394,9 @@ class Session(PipelinedSession[Parsed, Request]):
         self.last_command = command.name
         self.commands_started += 1
         if self.transaction is not None and command.name not in NEVER_QUEUED:
-            self._reply(request, QUEUED)
+            request.output = QUEUED
         else:
-            self._call(command, request)
+            self._call(command, request, is_alone=not running)
         return True
 
     def _admit(self, command: Command, request: Request) -> None:
@@ -363,21 +425,15 @@ class Session(PipelinedSession[Parsed, Request]):
         self._running.append(request)
         self._reply(request, self.error_reply(error))
 
-    def _call(self, command: Command, request: Request) -> None:
-        self.context.counters.commands[command.name] += 1
-        try:
-            result = command.handler(request)
-        except Exception as error:  # `error_reply` logs a bug
-            result = self.error_reply(error)
+    def _call(self, command: Command, request: Request, is_alone: bool) -> None:
+        result = self._overlap.start(request, is_alone)
         if isinstance(result, Promise):
-            self._overlapping = command if command.pipelined else None
             if command.blocking:
                 request.cancel = result.abandon
             result.then(
                 lambda done: self._reply(request, self.error_reply(done.error) if done.error else done.value)
             )
         elif isinstance(result, CoroutineType):
-            self._overlapping = None
             scope = trio.CancelScope()
             if command.blocking:
                 request.cancel = scope.cancel

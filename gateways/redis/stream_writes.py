@@ -5,24 +5,30 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from contextlib import suppress
 from hashlib import blake2b
+from itertools import islice
 
+import trio
 from msgspec import msgpack
 
 from gateways.redis.arguments import integer
 from gateways.redis.entry import to_record
 from gateways.redis.errors import SYNTAX, RedisError, wrong_arity
 from gateways.redis.keys import Keys, type_of
+from gateways.redis.overlap import complete
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request, Session
-from gateways.redis.stream_ids import INVALID_ID, format_id, parse_id
+from gateways.redis.stream_ids import INVALID_ID, entry_targets, format_id, parse_id
 from gateways.redis.stream_options import parse_options
-from gateways.redis.table import Command, Handlers
+from gateways.redis.table import Command, Handlers, Lane
 from node.broker import TopicView
 from node.broker.streams import EXHAUSTED, Append
-from plait.wire.errors import NotFound
+from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.actor import Promise
 
 _DIGEST_BYTES = 16
+_LOOK_AHEAD_COMMANDS = 256
+_KEEP_OTHER_KEYS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
+"""Commands whose replies depend on no key but their own."""
 _SET_ID_ERRORS = {
     "deleted": "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
     "top": "ERR The ID specified in XSETID is smaller than the target stream top item",
@@ -44,7 +50,7 @@ class Adder:
         name, trim = self._stream_name(key), append.trim
         is_retrying = self._last_retry is not None and not self._last_retry.done
         if name is None or is_retrying or (trim is not None and not trim.is_atomic):
-            return self._resolve_and_add(key, append, create, self._last_retry)
+            return self._resolve_and_add(key, append, create, None)
         reply: Promise[Reply] = Promise()
 
         def on_added(added: Promise[int]) -> None:
@@ -53,7 +59,8 @@ class Adder:
                 reply.reject(outcome) if type(outcome) is RedisError else reply.resolve(outcome)
             elif isinstance(added.error, NotFound):  # deleted through another node
                 previous, self._last_retry = self._last_retry, reply
-                self._session.node.tasks.spawn("redis retry", self._retry, reply, key, append, create, previous)
+                retry = self._resolve_and_add(key, append, create, previous)
+                self._session.node.tasks.spawn("redis retry", complete, reply, retry)
             else:
                 reply.reject(added.error)
 
@@ -73,14 +80,6 @@ class Adder:
             self._known = version, name
         return name
 
-    async def _retry(
-        self, reply: Promise[Reply], key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
-    ) -> None:
-        try:
-            reply.resolve(await self._resolve_and_add(key, append, create, previous))
-        except Exception as error:  # the session logs a bug
-            reply.reject(error)
-
     async def _resolve_and_add(
         self, key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
     ) -> Reply:
@@ -88,11 +87,36 @@ class Adder:
             with suppress(Exception):  # that command's reply has its error
                 await previous.wait()
         streams = self._session.broker.streams
+        if create and self._keys.peek(key) is None:
+            await self._create_upcoming(key)
         outcome = await self._keys.run(key, lambda stream: streams.append(stream.name, append).wait(), create)
         reply = None if outcome is None else _reply(outcome)
         if isinstance(reply, RedisError):
             raise reply
         return reply
+
+    async def _create_upcoming(self, key: bytes) -> None:
+        """Create the streams of the XADDs that follow as well, so that their leaders are elected together."""
+        creates = {key: True}  # by the first command on each key
+        for args in islice(self._session.upcoming(), _LOOK_AHEAD_COMMANDS):
+            if args[0].upper() not in _KEEP_OTHER_KEYS or len(args) < 3:
+                break
+            creates.setdefault(args[1], _would_create(args))
+
+        async def create(each: bytes) -> None:
+            with suppress(RedisError, PlaitError):  # its XADD tries again
+                await self._keys.create(each)
+
+        async with trio.open_nursery() as nursery:
+            for each in filter(creates.get, creates):
+                nursery.start_soon(create, each)
+
+
+def _would_create(args: list[bytes]) -> bool:
+    try:
+        return args[0].upper() == b"XADD" and len(args) >= 5 and _parse_add(args)[1]
+    except (RedisError, PlaitError):
+        return False
 
 
 def _reply(outcome: int) -> bytes | RedisError:
@@ -104,9 +128,13 @@ def _reply(outcome: int) -> bytes | RedisError:
 
 
 def xadd(request: Request) -> Reply:
-    args, adder = request.args, request.session.state(Adder)
+    return request.session.state(Adder).add(request.args[1], *_parse_add(request.args))
+
+
+def _parse_add(args: list[bytes]) -> tuple[Append, bool]:
+    """Return the entry, and whether a missing stream is created."""
     if args[2] == b"*" and len(args) % 2:
-        return adder.add(args[1], Append(*to_record(args[3:])), True)
+        return Append(*to_record(args[3:])), True
     options = parse_options(args, is_add=True)
     requested, fields = args[options.end] if options.end < len(args) else b"*", args[options.end + 1 :]
     any_sequence = requested.endswith(b"-*")
@@ -123,8 +151,7 @@ def xadd(request: Request) -> Reply:
     if options.producer:
         content = options.token or msgpack.encode(sorted(zip(fields[::2], fields[1::2], strict=True)))
         producer, token = _digest(options.producer), _digest(content)
-    append = Append(*to_record(fields), entry_id, any_sequence, options.trim, producer, token)
-    return adder.add(args[1], append, options.create)
+    return Append(*to_record(fields), entry_id, any_sequence, options.trim, producer, token), options.create
 
 
 def _digest(value: bytes) -> bytes:
@@ -168,8 +195,8 @@ async def xsetid(request: Request) -> Reply:
 
 
 HANDLERS: Handlers = {
-    "XADD": Command(xadd, -5, pipelined=True),
-    "XDEL": Command(xdel, -3),
+    "XADD": Command(xadd, -5, Lane.APPEND),
+    "XDEL": Command(xdel, -3, Lane.DELETE, lambda request: entry_targets(request.args[1], request.args[2:])),
     "XTRIM": Command(xtrim, -4),
     "XSETID": Command(xsetid, -3),
 }

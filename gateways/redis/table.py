@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from enum import IntEnum
 from typing import Any
 
 from gateways.redis.errors import RedisError, text, wrong_arity
@@ -13,14 +14,26 @@ QUOTED_BYTES_MAX = 128
 """How much of an unknown command its error repeats."""
 
 
+class Lane(IntEnum):
+    """The kinds of command that may overlap, in the order in which they run; see `overlap.py`."""
+
+    NONE = 0
+    APPEND = 1
+    EXPIRE = 2
+    ACK = 3
+    DELETE = 4
+    PUBLISH = 5
+
+
 @dataclass(frozen=True, slots=True)
 class Command:
     handler: Callable[[Any], Reply]
     """Takes a `Request`, and returns a reply, a Promise of one or a coroutine."""
     arity: int
     """The number of arguments including the name, or its minimum, negated."""
-    pipelined: bool = False
-    """Whether consecutive calls overlap if the handler returns a Promise."""
+    lane: Lane = Lane.NONE
+    targets: Callable[[Any], Sequence[Hashable] | None] | None = None
+    """Makes the command trail. Returns what it changes, or None if this request must run alone."""
     blocking: bool = False
     """Whether a disconnect cancels the command."""
     name: str = ""

@@ -11,7 +11,8 @@ from types import CoroutineType
 import trio
 
 from gateways.redis.errors import RedisError
-from gateways.redis.limits import EXEC_REPLY_BYTES_MAX
+from gateways.redis.limits import EXEC_REPLY_BYTES_MAX, HELD_BYTES_MAX
+from gateways.redis.overlap import Overlap
 from gateways.redis.replies import OK, Encoded, Reply, encode
 from gateways.redis.session import Request, Session, Transaction
 from gateways.redis.table import Command, Handlers
@@ -45,23 +46,19 @@ def exec_(request: Request) -> Reply:
     transaction = _take(request.session, "EXEC")
     if transaction.failed:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-    return _run(request.session, transaction.requests)
+    request.session.executing = transaction.requests
+    return _run(request.session)
 
 
-async def _run(session: Session, requests: list[Request]) -> Reply:
+async def _run(session: Session) -> Reply:
+    requests = session.executing
     replies = _Replies(session, len(requests))
-    previous = None
-    for number, request in enumerate(requests, start=1):
-        command = request.command
-        assert command is not None, "only known commands are queued"
-        if command is not previous or not command.pipelined:
+    overlap = Overlap(session.context)
+    for number in range(1, len(requests) + 1):
+        request = requests.popleft()
+        if replies.running and not overlap.admits(request, len(replies.running), len(requests)):
             await replies.collect()
-        previous = command
-        session.context.counters.commands[command.name] += 1
-        try:
-            result = command.handler(request)
-        except Exception as error:  # `error_reply` logs a bug
-            result = session.error_reply(error)
+        result = overlap.start(request, is_alone=not replies.running)
         replies.running.append(result)
         if isinstance(result, CoroutineType):
             await replies.collect()
@@ -73,7 +70,10 @@ async def _run(session: Session, requests: list[Request]) -> Reply:
 
 
 class _Replies:
-    """The replies of a transaction. They are sent as they arrive, or a client would time out and repeat it all."""
+    """The replies of a transaction. Something is sent every SEND_NS, or a client would time out and repeat it all.
+
+    The QUEUED replies that the session held back go first, because some clients time EXEC's reply as a whole.
+    """
 
     def __init__(self, session: Session, count: int) -> None:
         self.running: list[Reply] = []
@@ -90,7 +90,12 @@ class _Replies:
             too_large = session.write_buffer.size_bytes + len(data) > EXEC_REPLY_BYTES_MAX
             self.unsent += TOO_LARGE if too_large and len(data) > len(TOO_LARGE) else data
             now_ns = session.env.clock.monotonic_ns()
-            if len(self.unsent) >= SEND_BYTES or now_ns - self._sent_ns >= SEND_NS:
+            is_due = now_ns - self._sent_ns >= SEND_NS
+            if session.queued_unsent and len(self.unsent) < HELD_BYTES_MAX:
+                if is_due:
+                    session.send_queued(1)
+                    self._sent_ns = now_ns
+            elif is_due or len(self.unsent) >= SEND_BYTES:
                 if self._is_wanted:
                     session.send_part(bytes(self.unsent))
                 self.unsent, self._sent_ns = bytearray(), now_ns

@@ -27,6 +27,8 @@ from replication.runtime.environment import Tasks
 CHANNEL = "pubsub"
 """Peer channel. Needs feature level 6."""
 PEER_TIMEOUT_MS = 2_000
+ORDERED_BYTES_MAX = 4_096
+"""Messages up to this size reach other nodes in one chunk, and so in order."""
 NAME_BYTES_MAX = 1_024
 """Maximum length of a channel name or pattern."""
 PATTERNS_MAX = 10_000
@@ -77,7 +79,7 @@ class PubSub:
             del self._subscribers[namespace, kind]
 
     def publish(self, namespace: str, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
-        """Resolve with the number of confirmed deliveries. Await it before the next publish, to keep order."""
+        """Resolve with the number of confirmed deliveries. To keep order, await it above ORDERED_BYTES_MAX."""
         check_name(channel)
         calls = self._call_peers(["publish", namespace, int(kind), channel], message)
         local = self._deliver(namespace, kind, channel, message)

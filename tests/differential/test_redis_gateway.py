@@ -5,6 +5,7 @@ Replies keep their RESP types and error texts. PLAIT_HISTORIES sets the number o
 
 from __future__ import annotations
 
+import random
 import shutil
 import socket
 import time
@@ -17,6 +18,7 @@ from tests.conformance import redis as servers
 from tests.differential.histories import HISTORIES
 from tests.differential.servers import free_ports
 from tests.differential.stream_commands import IDLE_MS, Command, history
+from tests.unit.gateways.redis.scripted import pack
 
 pytestmark = pytest.mark.verify
 NOT_COMPARED = {b"$radix-tree-keys", b"$radix-tree-nodes"}
@@ -31,10 +33,12 @@ class Connection:
         self.stream = stream
 
     def call(self, *command: str):
-        words = [word.encode() for word in command]
-        self.stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in words))
+        return self.pipeline([command])[0]
+
+    def pipeline(self, commands):
+        self.stream.write(b"".join(pack(*map(str.encode, command)) for command in commands))
         self.stream.flush()
-        return self._read()
+        return [self._read() for _ in commands]
 
     def _read(self):
         line = self.stream.readline()[:-2]
@@ -114,3 +118,36 @@ def test_replies_match_redis(connections, seed):
         _, expected, actual = mismatch(connections, commands) or found
         lines = [" ".join(word or '""' for word in command) for command in commands]
         pytest.fail("\n".join([f"HELLO {protocol}", *lines, f"Redis: {expected}", f"Plait: {actual}"]), False)
+
+
+def overlapping_commands(rng: random.Random) -> list[Command]:
+    """Mostly the commands that overlap in a pipeline, on few keys and IDs, so that their order matters."""
+    keys, commands = "abc"[: rng.randint(1, 3)], []
+    for n in range(1, 200):
+        key, near, seconds = rng.choice(keys), f"{max(1, n + rng.randint(-12, 3))}-0", f"{rng.randint(1, 9)}000"
+        choices = {
+            ("XADD", key, f"{n}-0", "n", "1"): 30,
+            ("XADD", key, rng.choice(["NOMKSTREAM", "MAXLEN 5", "MINID " + near]), near, "n", "1"): 6,
+            ("EXPIREAT", key, f"400000{seconds}"): 12,
+            ("XACK", key, "g", near): 12,
+            ("XDEL", key, near): 8,
+            ("PUBLISH", key, "m"): 5,
+            ("EXPIRE", key, "0"): 1,
+            ("EXPIREAT", key, f"400000{seconds}", rng.choice(["NX", "GT"])): 1,
+            ("XGROUP", "CREATE", key, "g", "0"): 2,
+            ("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">"): 4,
+        }
+        commands.append(tuple(" ".join(rng.choices(list(choices), list(choices.values()))[0]).split()))
+    checks = [("XRANGE", "-", "+"), ("XPENDING", "g"), ("EXPIRETIME",)]
+    return commands + [(name, key, *rest) for key in keys for name, *rest in checks]
+
+
+@pytest.mark.parametrize("seed", range(HISTORIES or 15))
+def test_pipelines_match_redis(connections, seed):
+    commands = overlapping_commands(random.Random(seed))
+    sent = [("HELLO", "2"), ("FLUSHALL",), *([("MULTI",), *commands, ("EXEC",)] if seed % 2 else commands)]
+    expected, actual = (connection.pipeline(sent)[2:] for connection in connections)
+    if seed % 2:
+        assert actual[:-1] == expected[:-1]
+        expected, actual = expected[-1][1:], actual[-1][1:]
+    assert list(zip(commands, actual, strict=True)) == list(zip(commands, expected, strict=True))

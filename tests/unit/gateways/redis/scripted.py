@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 from gateways.common.limits import ListenerLimits
 from gateways.redis.session import Context, Session
-from gateways.redis.table import Command, CommandTable
+from gateways.redis.table import Command, CommandTable, Lane
 from replication.runtime.actor import Promise
 
 
@@ -20,7 +20,7 @@ class Scripted:
         env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
         node.auth.new_login.return_value.required = login_required
         table = {
-            "WRITE": Command(self._handle, -1, pipelined=True),
+            "WRITE": Command(self._handle, -2, Lane.APPEND),
             "READ": Command(self._handle, -1),
             "BLOCK": Command(self._handle, -1, blocking=True),
             **dict(handlers),

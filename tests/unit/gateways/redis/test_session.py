@@ -11,7 +11,7 @@ from tests.unit.gateways.redis.scripted import Scripted
 
 def test_only_consecutive_pipelined_commands_overlap_and_replies_keep_their_order():
     test = Scripted()
-    test.session.receive(b"WRITE\nWRITE\nREAD\nREAD\nNOPE\nWRITE\n")
+    test.session.receive(b"WRITE a\nWRITE a\nREAD\nREAD\nNOPE\nWRITE a\n")
     test.started[1].resolve(1)
     assert (len(test.started), test.output()) == (2, b"")
     test.started[0].resolve(0)
@@ -21,7 +21,14 @@ def test_only_consecutive_pipelined_commands_overlap_and_replies_keep_their_orde
     assert (len(test.started), test.output()) == (5, b":2\r\n:3\r\n-ERR unknown command 'NOPE'\r\n")
 
 
-@pytest.mark.parametrize(("command", "abandoned"), [(b"BLOCK\n", True), (b"WRITE\n", False)])
+@pytest.mark.parametrize(("count", "overlapping"), [(2, 1), (8, 1), (9, 8), (100, 99)])
+def test_short_pipeline_and_the_last_command_keep_their_order_across_keys(count, overlapping):
+    test = Scripted()
+    test.session.receive(b"".join(b"WRITE %d\n" % n for n in range(count)))
+    assert len(test.started) == overlapping
+
+
+@pytest.mark.parametrize(("command", "abandoned"), [(b"BLOCK\n", True), (b"WRITE a\n", False)])
 def test_disconnect_cancels_only_blocking_commands(command, abandoned):
     test = Scripted()
     test.session.receive(command)
@@ -40,7 +47,7 @@ def test_unblock_replies_once_and_starts_the_next_command():
 
 def test_shutdown_waits_for_writes_and_starts_nothing_more():
     test = Scripted()
-    test.session.receive(b"WRITE\nREAD\n")
+    test.session.receive(b"WRITE a\nREAD\n")
     test.session.finish(Unavailable("stopping"))
     assert not test.session.closing
     test.started[0].resolve(OK)
@@ -55,12 +62,15 @@ def test_protocol_error_follows_the_earlier_replies():
     assert test.session.closing
 
 
-def test_reading_pauses_while_too_many_commands_wait():
+def test_input_is_read_ahead_up_to_a_limit_while_too_many_commands_wait():
     test = Scripted()
     test.session.receive(b"READ\n" * (limits.COMMANDS_MAX + 1))
-    assert test.session.reading_paused
-    test.started[0].resolve(OK)
+    test.session.receive(b"\n" * (limits.READ_AHEAD_BYTES_MAX - 1))
     assert not test.session.reading_paused
+    test.session.receive(b"\n")
+    assert test.session.reading_paused
+    test.session.disconnect()
+    assert test.session.context.unparsed_bytes == 0
 
 
 def test_commands_wait_while_the_client_does_not_read():

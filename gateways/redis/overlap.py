@@ -1,0 +1,188 @@
+"""Decides which commands of a pipeline or transaction run at the same time, and starts them.
+
+Consecutive XADDs start at once, and share a commit. An EXPIRE, XACK, XDEL or PUBLISH *trails*: it starts when the
+commands before it have ended, together with others of its lane, and lets later XADDs go ahead. A crash can
+therefore leave an entry unacknowledged, but never acknowledged without the entry that was added before.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Hashable, Iterable, Sequence
+from contextlib import suppress
+from types import CoroutineType
+from typing import TYPE_CHECKING, NamedTuple
+
+from gateways.redis.errors import RedisError
+from gateways.redis.replies import Reply
+from gateways.redis.table import Lane
+from plait.wire.errors import PlaitError
+from replication.runtime.actor import Promise
+
+if TYPE_CHECKING:
+    from gateways.redis.session import Context, Request
+
+STRICT_COMMANDS = 8
+"""In a pipeline of up to this length, and at the end of any other, no command overtakes one on another key."""
+WINDOW = 128
+NODE_WINDOW = 1_024
+"""Trailing commands in flight on a connection and on a node. Each may be a request to another node."""
+
+
+class _Trailing(NamedTuple):
+    request: Request
+    targets: Sequence[Hashable]
+    reply: Promise[Reply]
+
+
+class Overlap:
+    """The commands that have started since none was running."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._lanes: set[Lane] = set()
+        self._key: bytes | None = None
+        """The key of the commands, if they all have the same."""
+        self._deleted_from: set[bytes] = set()
+        self._started: deque[Promise[Reply]] = deque()
+        self._trailing: dict[Lane, list[_Trailing]] = {}
+        self._caught_up: Promise[None] | None = None
+        """Set while trailing commands wait or run."""
+
+    def admits(self, request: Request, before: int, after: int) -> bool:
+        """Return whether a command may be passed to `start` while others run. It has `after` more behind it."""
+        assert request.command is not None
+        lane, lanes = request.command.lane, self._lanes
+        if lane is Lane.NONE or Lane.NONE in lanes or len(self._deleted_from) > WINDOW:
+            return False
+        if request.command.targets is not None and _targets(request) is None:
+            return False
+        if len(lanes) == 1 and lane in lanes and request.args[1] == self._key:
+            return True
+        if not after or before + after < STRICT_COMMANDS:
+            return False
+        if lane is Lane.APPEND:
+            return request.args[1] not in self._deleted_from
+        return lane not in (Lane.ACK, Lane.DELETE) or Lane.PUBLISH not in lanes
+
+    def start(self, request: Request, is_alone: bool) -> Reply:
+        """Return the command's reply, a Promise of it or a coroutine. `is_alone` means that nothing else runs."""
+        command = request.command
+        assert command is not None
+        lane, key = command.lane, request.args[1] if command.lane else None
+        if is_alone:
+            self._lanes, self._deleted_from, self._key = set(), set(), key
+        elif key != self._key:
+            self._key = None
+        if lane is Lane.DELETE:
+            self._deleted_from.add(request.args[1])
+        if command.targets is not None and not is_alone:
+            self._lanes.add(lane)
+            return self._trail(request, lane)
+        result = self._call(request)
+        if command.targets is not None and _targets(request) is None:
+            lane = Lane.NONE
+        elif command.targets is not None and isinstance(result, CoroutineType):
+            result = self._as_promise(result)
+        if isinstance(result, Promise):
+            self._lanes.add(lane)
+            if lane:
+                self._remember(result)
+        elif isinstance(result, CoroutineType):
+            self._lanes.add(Lane.NONE)
+            return result if is_alone else self._after_the_others(result)
+        return result
+
+    def _call(self, request: Request) -> Reply:
+        assert request.command is not None
+        self._context.counters.commands[request.command.name] += 1
+        try:
+            return request.command.handler(request)
+        except Exception as error:  # `error_reply` logs a bug
+            return request.session.error_reply(error)
+
+    def _remember(self, reply: Promise[Reply]) -> None:
+        while self._started and self._started[0].done:
+            self._started.popleft()
+        self._started.append(reply)
+
+    def _trail(self, request: Request, lane: Lane) -> Promise[Reply]:
+        reply: Promise[Reply] = Promise()
+        self._trailing.setdefault(lane, []).append(_Trailing(request, _targets(request) or (), reply))
+        if self._caught_up is None:
+            self._caught_up = Promise()
+            self._context.node.tasks.spawn("redis trailing commands", self._catch_up, self._caught_up)
+        return reply
+
+    async def _after_the_others(self, command: Awaitable[Reply]) -> Reply:
+        await _wait_for([*self._started, *filter(None, [self._caught_up])])
+        return await command
+
+    async def _catch_up(self, caught_up: Promise[None]) -> None:
+        while self._trailing:
+            trailing, self._trailing = self._trailing, {}
+            await _wait_for(list(self._started))
+            for lane in sorted(trailing):
+                await self._run(_latest(trailing[lane]) if lane is Lane.EXPIRE else trailing[lane])
+        self._caught_up = None
+        caught_up.resolve(None)
+
+    async def _run(self, commands: Iterable[_Trailing]) -> None:
+        """Run the commands of a lane together, except those with a common target."""
+        context = self._context
+        running: list[Promise[Reply]] = []
+        busy: set[Hashable] = set()
+
+        def on_done(_: Promise[Reply]) -> None:
+            context.trailing_commands -= 1
+
+        for request, targets, reply in commands:
+            if len(running) >= WINDOW or context.trailing_commands >= NODE_WINDOW or not busy.isdisjoint(targets):
+                await _wait_for(running)
+                running, busy = [], set()
+            busy.update(targets)
+            running.append(reply)
+            context.trailing_commands += 1
+            reply.then(on_done)
+            self._as_promise(self._call(request)).then(reply.complete_from)
+        await _wait_for(running)
+
+    def _as_promise(self, result: Reply) -> Promise[Reply]:
+        if isinstance(result, Promise):
+            return result
+        promise: Promise[Reply] = Promise()
+        if isinstance(result, CoroutineType):
+            self._context.node.tasks.spawn("redis command", complete, promise, result)
+        else:
+            promise.resolve(result)
+        return promise
+
+
+async def complete(reply: Promise[Reply], command: Awaitable[Reply]) -> None:
+    try:
+        reply.resolve(await command)
+    except Exception as error:  # the session logs a bug
+        reply.reject(error)
+
+
+def _targets(request: Request) -> Sequence[Hashable] | None:
+    targets = request.command.targets if request.command else None
+    try:
+        return targets(request) if targets else None
+    except (RedisError, PlaitError):  # the handler reports it
+        return None
+
+
+def _latest(commands: list[_Trailing]) -> Iterable[_Trailing]:
+    """Keep only the last EXPIRE of each key. The others have no lasting effect, and get its reply."""
+    latest = {each.request.args[1]: each for each in commands}
+    for each in commands:
+        if (last := latest[each.request.args[1]]) is not each:
+            last.reply.then(each.reply.complete_from)
+    return latest.values()
+
+
+async def _wait_for(promises: Iterable[Promise[Reply]]) -> None:
+    for promise in promises:
+        with suppress(Exception):  # that command's reply has its error
+            await promise.wait()
