@@ -18,7 +18,7 @@ from cluster.model.features import PARITY_FEATURE
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch, TryNode
 from node.groups.leader_cache import LeaderCache
 from node.partition.mailbox import ClientGone
-from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published, behind_refused_error
+from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Publish, Published, behind_refused_error
 from node.replicas import Replicas
 from node.routing.rpc_client import is_transient, no_leader_error, search_timeout_error
 from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, remote_client_id
@@ -84,6 +84,7 @@ class PendingPublish:
     """Whether an earlier attempt ended with an unknown outcome."""
     after: PendingPublish | None = None
     """The client's previous publish. This one is refused unless that one is accepted."""
+    kind: BatchKind = BatchKind.WHOLE
     on_stall: Callable[[PlaitError], None] | None = None
     """If set, a publish that may be stored keeps waiting for a leader, and each failed search is reported here."""
     stall_ms: int = STALL_MS_MAX
@@ -313,12 +314,14 @@ class PublishQueue(Actor):
                 attempt,
                 wait_ms=pending.wait_left_ms(now_ns),
                 after=after,
+                kind=pending.kind,
             )
             forwarder.replicas.store(self._group, publish)
             return
         if self._in_flight == 1:  # start a new stream whenever nothing else is in flight
             self._stream, self._sequence = self._stream + 1, 0
         sequence, self._sequence = self._sequence, self._sequence + 1
+        kind = int(pending.kind) if pending.kind and forwarder.features() >= PARITY_FEATURE else 0
         head = [
             PUBLISH,
             self._group,
@@ -329,7 +332,7 @@ class PublishQueue(Actor):
             sequence,
             pending.client,
             pending.wait_left_ms(now_ns),
-            *([after] if after else []),
+            *([after, kind] if kind else [after] if after else []),
         ]
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
