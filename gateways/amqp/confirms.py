@@ -12,9 +12,8 @@ from typing import Any
 from gateways.amqp import frames, methods
 from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.limits import HELD_BYTES_MAX
 from gateways.amqp.parser import Publish
-from node.broker import FlowControl, is_queue_full
+from node.broker import FlowControl, is_buffer_full, is_queue_full
 from plait.wire.errors import NotFound, Overloaded, PermissionDenied, PlaitError, StorageFull
 from replication.runtime.actor import Promise
 from replication.runtime.turn import Stage
@@ -124,9 +123,8 @@ class PublishTracker(ChannelState):
     def _on_wait(self, error: PlaitError, copy: Promise[Any]) -> None:
         """Stop reading if the node holds too many messages for a queue, or else tell the client why it waits."""
         session = self.channel.session
-        if error.details.get("reason") == "producer_queue":
-            session.hold(HELD_BYTES_MAX + 1)
-            copy.then(lambda _: session.unhold(HELD_BYTES_MAX + 1))
+        if is_buffer_full(error):
+            session.pause_until(copy)
         elif isinstance(error, Overloaded | StorageFull):
             session.block(copy, _blocked_reason(error))
 

@@ -100,7 +100,7 @@ class Session:
         """Reported after the commands that precede it."""
         self._channels: dict[int, Channel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
-        self._held_bytes = 0
+        self._held_bytes = self._pauses = 0
         self._output_bytes_max = 0
         self._exclusive: trio.CancelScope | None = None
         self._blocked: dict[object, None] = {}
@@ -239,6 +239,16 @@ class Session:
         if self.reading_paused and self._held_bytes <= HELD_BYTES_MAX // 2:
             self._adjust()
 
+    def pause_until(self, message: Promise[Any]) -> None:
+        """Stop reading until a message that the broker holds back is done."""
+        self._pauses += 1
+        self.reading_paused = True
+        message.then(self._end_pause)
+
+    def _end_pause(self, _: Promise[Any]) -> None:
+        self._pauses -= 1
+        self._adjust()
+
     def block(self, message: Promise[Any], reason: str) -> None:
         """Tell the client that its publishes are waiting, until each such `message` is done."""
         if not self._blocked and "connection.blocked" in self.capabilities:
@@ -327,9 +337,8 @@ class Session:
                 except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
                     self.fail(error)
         is_unread = self.write_buffer.full and self.write_buffer.size_bytes > self._output_bytes_max
-        self.reading_paused = (
-            is_unread or self._draining or self._exclusive is not None or self._held_bytes > HELD_BYTES_MAX
-        )
+        is_held = self._pauses > 0 or self._held_bytes > HELD_BYTES_MAX
+        self.reading_paused = is_unread or is_held or self._draining or self._exclusive is not None
         if not self.reading_paused:
             self._driver.reading_resumed()
 

@@ -54,6 +54,7 @@ from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
 from node.partition.redrive_mover import NO_QUEUE
+from node.routing.accumulator import is_buffer_full
 from node.routing.publish_forwarder import FlowControl
 from node.state.redrive import NO_LIMIT, TARGET_DELETED, RedriveSpec, TaskRecord
 
@@ -124,5 +125,6 @@ __all__ = [
     "TransactionKey",
     "check_topic_name",
     "compile_glob",
+    "is_buffer_full",
     "is_queue_full",
 ]

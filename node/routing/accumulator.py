@@ -253,7 +253,13 @@ def too_many_waiting_error(place: str) -> Overloaded:
         "wait for confirms before publishing more",
         reason="producer_queue",
         retry_after_ms=RETRY_MS,
+        buffer_bytes=WAITING_BYTES_MAX,
     )
+
+
+def is_buffer_full(error: PlaitError) -> bool:
+    """Return whether this node holds too many messages. A leader's admission gives the same `reason`."""
+    return "buffer_bytes" in error.details
 
 
 def _reject(copies: list[Copy], error: Exception) -> None:
