@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from cluster.model.features import PARITY_FEATURE
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.reply_to import is_reply_queue, random_token, reply_consumer_exists
 from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
-from plait.wire.errors import AlreadyExists, InUse, NotFound, Unavailable
-from plait.wire.queue_arguments import Declaration, parse_declaration
+from plait.wire.errors import AlreadyExists, InUse, NotFound, SettingInvalid, Unavailable
+from plait.wire.queue_arguments import Declaration, parse_declaration, rejects_to_dead_letters
 from replication.runtime.actor import Promise
 
 COUNT_MAX = 2**32 - 1
@@ -87,6 +88,8 @@ async def _find_or_create(channel: Channel, name: str, method: methods.QueueDecl
 async def _create(channel: Channel, name: str, declaration: Declaration, exclusive: bool) -> bool:
     """Return False if another client has just created the queue differently, or deleted it."""
     settings = declaration.settings()
+    if rejects_to_dead_letters(settings["attributes"]) and channel.broker.topology.features < PARITY_FEATURE:
+        raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if exclusive:
         channel.session.state(_ExclusiveOwner)
         settings |= {"exclusive": channel.broker.declared.register_owner(channel.session.client), "replicas": 1}

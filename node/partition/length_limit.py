@@ -4,7 +4,8 @@ A message is ready unless it is leased, delayed, locked or on its way out of the
 uncommitted batches as ready and its uncommitted leases and evictions as not, so a limit is exact under a burst.
 
 A rejecting queue checks each batch before it is proposed. It stores a batch of at-most-once dead letters whole,
-and drops those that do not fit. Of other routed dead letters, it tells the sender how many fit.
+and drops those that do not fit. Of other routed dead letters, it tells the sender how many fit. With
+`reject-publish-dlx`, an accumulator sends rejected messages again, to be stored and dead-lettered at once.
 
 An evicting queue stores everything, offers it to the
 consumers, and then evicts from the head of the delivery order, whatever made it too long.
@@ -33,7 +34,12 @@ from node.structures.ranges import Range, extend, normalize, subtract
 from node.structures.ranges import count as count_offsets
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchHeader, decompress_body
-from plait.wire.queue_arguments import ATTRIBUTE_PREFIX, is_quorum, keeps_unroutable_dead_letters
+from plait.wire.queue_arguments import (
+    ATTRIBUTE_PREFIX,
+    is_quorum,
+    keeps_unroutable_dead_letters,
+    rejects_to_dead_letters,
+)
 from plait.wire.records import records_of
 from replication.runtime.environment import Buffer
 
@@ -57,6 +63,8 @@ class LengthLimit:
     """Whether the TTL is 0, so that no message takes up room."""
     counts_dead_letters: bool = False
     """Whether dead letters take up room until they have moved, as with RabbitMQ's at-least-once strategy."""
+    dead_letters_rejected: bool = False
+    """Whether rejected messages are dead-lettered (`reject-publish-dlx`)."""
 
     def is_exceeded_by(self, records: int, size_bytes: int) -> bool:
         return (self.records is not None and records > self.records) or (
@@ -87,6 +95,7 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
         is_quorum(settings.attributes),
         expires_at_once,
         keeps_unroutable_dead_letters(settings.attributes),
+        rejects_to_dead_letters(settings.attributes) and settings.dead_letter_exchange is not None,
     )
 
 
@@ -179,7 +188,8 @@ class LengthLimiter:
         for first, last in ranges:
             self._shared.window.reserved.add(first, last)
         if ranges:
-            self._drops.append(self._eviction(ranges, dead_letters=False))
+            dead_letters = self.limit is not None and self.limit.dead_letters_rejected
+            self._drops.append(self._eviction(ranges, dead_letters=dead_letters))
 
     def reset(self) -> None:
         """Forget the drops that were not proposed, because leadership has ended."""

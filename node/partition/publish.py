@@ -52,8 +52,6 @@ from replication.runtime.environment import Buffer
 
 PUBLISH_WAIT_MS = 25_000
 """Default and maximum time that a publish waits under backpressure before it is rejected."""
-ACCUMULATOR = "accumulator/"
-"""Part of the client name of batches that a node made of single messages, and splits if they are refused."""
 RECORDS_WITH_OPTIONS_MAX = 2_000_000
 """Maximum unacknowledged records per partition with delivery options, such as a delay, TTL or priority."""
 OPTION_CHANGES_MAX = 5_000
@@ -130,7 +128,7 @@ class Publish:
     sizes: Sequence[int] = ()
     """The records' body sizes, if the queue limits the bytes of its ready messages."""
     dropped: Sequence[int] = ()
-    """The indexes of dead letters that are stored only to be dropped, because the queue is full."""
+    """The indexes of records that are stored only to be dropped or dead-lettered, because the queue is full."""
     appends: AppendRequest | None = None
     """The stream appends that the batch holds. Those that get no ID are removed from it before it is proposed."""
 
@@ -428,6 +426,9 @@ class PublishHandler:
         except PlaitError as error:
             return error
         header, batch = publish.header, (publish.header.count, publish.sizes, self.proposed_next)
+        if publish.kind == BatchKind.REJECTED:
+            publish.dropped = range(header.count)
+            return None
         is_routed = header.producer_id >= ROUTED_PRODUCERS
         if is_routed and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
             if not limit.is_quorum:  # which takes such dead letters even if it is full
@@ -438,7 +439,7 @@ class PublishHandler:
             fits = int(self.length.admits_oversized(1, publish.sizes[:1], self.proposed_next))
         if fits == header.count:
             return None
-        if not (is_routed or ACCUMULATOR in publish.client) and self.length.admits_oversized(*batch):
+        if not is_routed and publish.kind == BatchKind.WHOLE and self.length.admits_oversized(*batch):
             return None  # or it would never fit
         full = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
         if is_routed:

@@ -19,7 +19,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.features import PARITY_FEATURE
 from node.partition.length_limit import admission_limits, length_limit_of
-from node.partition.publish import ACCUMULATOR, PUBLISH_WAIT_MS, Published
+from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Published
 from node.routing.drop_counter import DropCounter
 from node.routing.publish_forwarder import (
     NS_PER_MS,
@@ -70,7 +70,7 @@ class Accumulator(Actor):
         self.topic = topic
         self._version = -1  # of the catalogue when the limits were computed
         self._records_max = self._bytes_max = 0
-        self._blocks = False
+        self._blocks = self._dead_letters_rejected = False
         self._owner = owner
         self._group = topic.groups[partition]
         self._partition_name = f"{topic.name}/{partition}"
@@ -79,6 +79,8 @@ class Accumulator(Actor):
         self._waiting_count = 0
         self._waiting_bytes = 0
         self._parts: list[list[Copy]] = []  # stack of the parts of a refused batch; the last is sent next
+        self._rejection: PlaitError | None = None  # set while the next part is sent only to be dead-lettered
+        self._in_flight: PendingPublish | None = None
         self._busy = False
         self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
 
@@ -126,10 +128,10 @@ class Accumulator(Actor):
         batch = builder.build()
         # A batch must not wait for room in a blocking queue that has room for a part of it.
         probes = len(copies) > 1 and self._blocks
-        client, wait_ms = f"{ACCUMULATOR}{self._group}", 0 if probes else PUBLISH_WAIT_MS
+        client, wait_ms = f"accumulator/{self._group}", 0 if probes else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), read_header(batch), client, self._sent_ns, wait_ms)
-        if any(copy.flow for copy in copies):
-            pending.on_stall = partial(self._on_stall, copies)
+        pending.kind = BatchKind.DIVISIBLE if self._rejection is None else BatchKind.REJECTED
+        self._in_flight, pending.on_stall = pending, partial(self._on_stall, copies)
         self._owner.forwarder.send(self._group, self._partition_name, pending)
         pending.promise.then(partial(self._on_result, copies, probes))
 
@@ -143,6 +145,7 @@ class Accumulator(Actor):
         self._records_max = _least(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
         self._bytes_max = _least(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
         self._blocks = limits.overflow == "block"
+        self._dead_letters_rejected = length is not None and length.dead_letters_rejected
 
     def _take(self) -> list[Copy]:
         """Take the next batch. If not everything fits, take one message from each client in turn."""
@@ -173,14 +176,18 @@ class Accumulator(Actor):
 
     def _on_result(self, copies: list[Copy], probed: bool, sent: Promise[Published]) -> None:
         error, delay_ns = sent.error, 0
-        if error is None:
+        rejection, self._rejection, self._in_flight = self._rejection, None, None
+        if error is None and rejection is not None:
+            _reject(copies, rejection)
+        elif error is None:
             for copy in copies:
                 copy.resolve(1)
         elif isinstance(error, NotFound):
             for copy in copies:
                 copy.resolve(0)
         else:
-            delay_ns = self._on_refused([copy for copy in copies if not copy.done], probed, error)
+            unanswered = [copy for copy in copies if not copy.done]
+            delay_ns = self._on_refused(unanswered, probed, error, was_rejected=rejection is not None)
         if not (self._parts or self._waiting):
             self._busy = False
         elif delay_ns:
@@ -188,7 +195,7 @@ class Accumulator(Actor):
         else:
             self.post(None, always=True)
 
-    def _on_refused(self, copies: list[Copy], probed: bool, error: Exception) -> int:
+    def _on_refused(self, copies: list[Copy], probed: bool, error: Exception, *, was_rejected: bool) -> int:
         """Split, requeue or reject the messages of a failed batch. Return the delay before the next batch."""
         if len(copies) > 1 and _part_may_fit(error, probed):
             half = len(copies) // 2
@@ -198,6 +205,12 @@ class Accumulator(Actor):
             _reject(copies, error)
             return 0
         reason = error.details.get("reason")
+        if reason == "backlog" and self._dead_letters_rejected and not was_rejected:
+            while self._parts and all(_fits_no_better(copies[0], copy) for copy in self._parts[-1]):
+                copies += self._parts.pop()
+            self._parts.append(copies)
+            self._rejection = error
+            return 0
         if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
             refused = copies + self._take_parts(partial(_fits_no_better, copies[0]))
             if self._owner.catalogue.features >= PARITY_FEATURE:
@@ -216,6 +229,9 @@ class Accumulator(Actor):
 
     def _on_stall(self, copies: list[Copy], error: PlaitError) -> None:
         """Respond to the clients without flow control, while a batch that may be stored waits for a leader."""
+        if self._in_flight is not None and not any(copy.flow for copy in copies):
+            self._in_flight.on_stall, self._in_flight.stalled_ns = None, 0  # no client waits, so let it fail
+            return
         unsent = self._take_parts(lambda copy: copy.flow is None) + self._take_impatient(0)
         _reject([copy for copy in copies if copy.flow is None], unknown_outcome_error(self._partition_name))
         _reject(unsent, error)

@@ -38,7 +38,7 @@ _INTEGERS = {
 }
 _CHOICES = {
     "x-queue-type": (("classic", "quorum", "stream"), "unsupported_queue_type"),
-    "x-overflow": (("drop-head", "reject-publish"), "invalid_overflow"),
+    "x-overflow": (("drop-head", "reject-publish", "reject-publish-dlx"), "invalid_overflow"),
     "x-dead-letter-strategy": (("at-most-once", "at-least-once"), "invalid_dlx_strategy"),
 }
 _TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age")
@@ -138,7 +138,10 @@ class Declaration:
         quorum, dead_letters = get("x-queue-type") == "quorum", "x-dead-letter-exchange" in self.arguments
         records, size_bytes = self._limit("x-max-length"), self._limit("x-max-length-bytes")
         # Without a declared limit, the cluster's default limit must refuse messages instead of dropping them.
-        overflow = get("x-overflow", "drop-head" if records or size_bytes else "reject-publish")
+        default = "drop-head" if records or size_bytes else "reject-publish"
+        overflow = get("x-overflow", default)
+        if quorum and overflow == "reject-publish-dlx":  # which RabbitMQ accepts and ignores
+            overflow = default
         evict = "dead-letter" if dead_letters else "drop-oldest"
         redeliveries = get("x-delivery-limit", DELIVERY_LIMIT_DEFAULT if quorum and dead_letters else -1)
         ttl_ms = get("x-message-ttl")
@@ -211,6 +214,11 @@ def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 def is_quorum(attributes: Mapping[str, Any] | None) -> bool:
     return attributes is not None and attributes.get(ATTRIBUTE_PREFIX + "x-queue-type") == "quorum"
+
+
+def rejects_to_dead_letters(attributes: Mapping[str, Any] | None) -> bool:
+    overflow = attributes and attributes.get(ATTRIBUTE_PREFIX + "x-overflow")
+    return overflow == "reject-publish-dlx" and not is_quorum(attributes)
 
 
 def keeps_unroutable_dead_letters(attributes: Mapping[str, Any] | None) -> bool:

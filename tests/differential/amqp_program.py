@@ -84,10 +84,10 @@ class Program:
             arguments["x-dead-letter-routing-key"] = f"{queue}-dead"
         if "x-queue-type" in arguments:
             # How far a quorum queue with reject-publish overshoots its limit depends on timing.
-            sometimes(0.3, "x-overflow", "drop-head")
+            sometimes(0.3, "x-overflow", "drop-head", "reject-publish-dlx")  # it ignores the second
             sometimes(0.4, "x-delivery-limit", 0, 1, 2)
         else:
-            sometimes(0.6, "x-overflow", "drop-head", "reject-publish", "reject-publish")
+            sometimes(0.6, "x-overflow", "drop-head", "reject-publish", "reject-publish-dlx")
             sometimes(0.4, "x-max-priority", 1, 5, 10, 40, 255)
         if "x-max-length" not in arguments and "x-max-length-bytes" not in arguments:
             if "x-queue-type" not in arguments or queue not in self._takes_turns:
@@ -109,7 +109,8 @@ class Program:
         return self._queues[queue].get("x-message-ttl") in SHORT_TTLS_MS
 
     def _removes_bursts(self, queue: str) -> bool:
-        evicts = self._has_limit(queue) and self._queues[queue].get("x-overflow") != "reject-publish"
+        rejects = not self._is_quorum(queue) and self._queues[queue].get("x-overflow", "").startswith("reject")
+        evicts = self._has_limit(queue) and not rejects
         return evicts or self._has_short_ttl(queue)
 
     def _have_one_priority(self, queue: str, numbers: list[int]) -> bool:

@@ -136,6 +136,23 @@ def test_a_full_dead_letter_queue_drops_and_counts_those_that_do_not_fit(broker,
     assert numbers(channel, "dead") == [0, 2, 4]
 
 
+@pytest.mark.parametrize(("kind", "kept"), [({}, [0, 2, 5]), (QUORUM, [3, 4, 5])])
+def test_reject_publish_dlx_dead_letters_in_order_and_a_quorum_queue_ignores_it(channel, kind, kept):
+    declare(channel, {"x-max-length-bytes": 10, "x-overflow": "reject-publish-dlx"} | DEAD_LETTERS | kind)
+    burst(channel, [6, 6, 3, 6, 2, 1], priority=1)
+    assert Inbox(channel, "dead").wait(3) == [number for number in range(6) if number not in kept]
+    assert numbers(channel) == kept
+
+
+def test_reject_publish_dlx_also_sends_a_nack(channel):
+    declare(channel, {"x-max-length": 0, "x-overflow": "reject-publish-dlx"} | DEAD_LETTERS)
+    channel.confirm_delivery()
+    with pytest.raises(pika.exceptions.NackError):
+        channel.basic_publish("", "q", b"0", pika.BasicProperties(expiration="0"))
+    _, properties, _ = next(channel.consume("dead"))
+    assert (properties.headers["x-first-death-reason"], ready(channel)) == ("maxlen", 0)
+
+
 def test_a_full_quorum_queue_still_takes_dead_letters(channel):
     channel.queue_declare("dead", durable=True, arguments={"x-max-length": 1} | REJECT | QUORUM)
     channel.queue_declare("q", arguments={"x-max-length": 0} | DEAD_LETTERS)

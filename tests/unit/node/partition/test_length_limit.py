@@ -15,7 +15,7 @@ from node.delivery.record_state import Blame, Loss
 from node.dispatch.consumer import Consumer
 from node.partition import length_limit
 from node.partition.mailbox import Alarm, ConsumersGone, Submit
-from node.partition.publish import ACCUMULATOR, Publish
+from node.partition.publish import BatchKind, Publish
 from node.records.entries import KIND_BATCH, Command, decode_commands, read_attributes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, read_header
@@ -45,7 +45,7 @@ class AmqpQueue(Queue):
         for size in sizes:
             builder.append(b"x" * size, headers=headers, timestamp_ms=1)
         batch = builder.build()
-        publish = Publish(batch, read_header(batch), ACCUMULATOR)
+        publish = Publish(batch, read_header(batch), "c", kind=BatchKind.DIVISIBLE)
         self.partition.post(publish)
         self.turn()
         return publish.promise

@@ -43,7 +43,7 @@ def test_settings(arguments, setting, expected):
         ({"x-max-length": "5"}, "expected integer, got longstr"),
         ({"x-expires": True}, "expected integer, got bool"),
         ({"x-queue-type": ["quorum"]}, "{unacceptable_type,array}"),
-        ({"x-overflow": "reject-publish-dlx"}, "use one of drop-head, reject-publish"),
+        ({"x-overflow": "drop-tail"}, "use one of drop-head, reject-publish"),
         ({"x-dead-letter-routing-key": "k"}, "routing_key_but_no_dlx_defined"),
         (STREAM | {"x-max-age": "0s"}, "invalid_max_age"),
         (STREAM | {"x-message-ttl": 1}, "of queue type rabbit_stream_queue"),
