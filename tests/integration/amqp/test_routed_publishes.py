@@ -170,6 +170,20 @@ def test_waiting_dead_letters_cause_nacks_and_do_not_block_the_neighbour(broker,
 
 
 @pytest.mark.verify
+def test_forwarded_bursts_are_split_at_the_limit_and_the_rejected_are_dead_lettered(tmp_path):
+    dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    with three_brokers(tmp_path) as brokers, brokers[0].connect() as connection:
+        fanout(channel := connection.channel(), q=FULL | dead_letters | {"x-overflow": "reject-publish-dlx"})
+        channel.queue_declare("dead")
+        for broker in brokers:
+            with RawClient(broker).open() as client:
+                client.send(Confirm.Select(), burst(range(20)))
+                assert confirms(client, 20) == [True] + [False] * 19
+            wait_until(lambda: count(channel, "dead") == 19)
+            assert (drain(channel, "q"), drain(channel, "dead")) == ([0], list(range(1, 20)))
+
+
+@pytest.mark.verify
 def test_paused_node_keeps_its_exclusive_queue_and_unacked_messages(tmp_path):
     with three_brokers(tmp_path) as brokers, brokers[0].connect() as connection, brokers[2].connect() as owner:
         fanout(channel := connection.channel(), jobs={})
