@@ -403,17 +403,20 @@ class Group(Actor):
             return
         now_ns = self.host.clock.monotonic_ns()
         self._apply_deferred = now_ns - self._applied_ns < FOLLOWER_APPLY_NS and core.role is Role.FOLLOWER
+        has_tick = False
         for message in messages:
             if type(message) is Append:
                 core.step(now_ns, message)
                 continue
             self._apply_deferred = False
             if message is _TICK:
-                self._tick(core, now_ns)
+                has_tick = True
             elif isinstance(message, tuple):
                 message[0](core, now_ns, *message[1:])
             elif message is not _POLL and not (self._retired and isinstance(message, TimeoutNow)):
                 core.step(now_ns, message)
+        if has_tick:  # last, so that a message that has already arrived prevents a timeout
+            self._tick(core, now_ns)
         self._dispatch_output(core)
         self._report_role(core)
         if self._needs_snapshot:
@@ -429,11 +432,14 @@ class Group(Actor):
 
     def _tick(self, core: RaftCore, now_ns: int) -> None:
         """Run the Raft core's timer if it is due. An election waits while too many others run on this node."""
-        due_ns = self._deadline_ns(core)
-        if due_ns is None or now_ns < due_ns:
-            return
-        if self._is_alone() or self._transport.may_campaign(core):
+        if self._is_due(core, now_ns) and self._transport.leader_is_slow(core):
+            core.leader_is_slow(now_ns)
+        if self._is_due(core, now_ns) and (self._is_alone() or self._transport.may_campaign(core)):
             core.tick(now_ns)
+
+    def _is_due(self, core: RaftCore, now_ns: int) -> bool:
+        due_ns = self._deadline_ns(core)
+        return due_ns is not None and now_ns >= due_ns
 
     def _deadline_ns(self, core: RaftCore) -> int | None:
         retired = self._retired and core.role is not Role.LEADER  # a follower's timer only starts elections

@@ -18,6 +18,9 @@ class Links(Protocol):
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Send a Raft message without blocking. Delivery is not guaranteed."""
 
+    def is_slow(self, node_id: int, since_ns: int) -> bool:
+        """Return whether a node is connected, but what it sent after a time may not have been read yet."""
+
     def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
         """Record that an idle replica stopped its heartbeats. A leader also lists its idle followers' nodes."""
 
@@ -85,6 +88,12 @@ class GroupTransport:
             links.on_quiesced(self._group, core.term, core.membership.members()[core.replica], nodes)
         else:
             links.on_quiesced(self._group, core.term, self.node(core.leader), ())
+
+    def leader_is_slow(self, core: RaftCore) -> bool:
+        """Return whether a follower's leader seems silent only because all messages from its node are late."""
+        if self._links is None or core.leader in (0, core.replica):
+            return False
+        return self._links.is_slow(self.node(core.leader), core.heard_ns)
 
     def may_campaign(self, core: RaftCore) -> bool:
         """Return False if the replica has to wait because too many elections are running on this node."""

@@ -11,6 +11,7 @@ and groups that recently sent appends are notified that those may be lost.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Any, Protocol
 
@@ -47,6 +48,8 @@ _logger = structlog.get_logger("plait.peers")
 NS_PER_MS = 1_000_000
 RECENT_SENDER_HEARTBEATS = 10
 """A Raft group is told of a broken connection for at least this many heartbeats after it last sent entries."""
+PROMPT_HEARTBEATS = 3
+"""A leader that sent nothing while this many heartbeats of its node arrived is silent, not slow."""
 
 
 class LinkOwner(DialerOwner, Protocol):
@@ -95,6 +98,7 @@ class PeerLink(Actor):
         self._channels = Channels(node, self._settings, self._serve)
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
+        self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, PROMPT_HEARTBEATS)
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
         self._heartbeat_due_ns = 0
         self._bulk_heartbeat_due_ns = 0
@@ -147,6 +151,13 @@ class PeerLink(Actor):
 
     def has_connection(self, kind: str) -> bool:
         return self.connections[kind] is not None
+
+    def is_slow(self, since_ns: int) -> bool:
+        """Return whether the peer is connected, but few of its heartbeats have arrived after a time.
+
+        They share a connection with Raft messages, so a backlog or a stall on either node delays both alike.
+        """
+        return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
         """Replace the control or bulk connection. Raises Refusal for a removed peer or rolled-back disk."""
@@ -281,6 +292,7 @@ class PeerLink(Actor):
         owner = self._owner
         if heartbeat is not None:
             owner.counters.beats_heard += 1
+            self._heartbeats_received_ns.append(self._clock.monotonic_ns())
             groups = self._heartbeats.receive(heartbeat)
             if groups:
                 owner.counters.mismatches += 1
@@ -314,7 +326,7 @@ class PeerLink(Actor):
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
             for connection in self.connections.values():
                 if connection is not None:
-                    connection.received_ns += late_ns
+                    connection.received_ns = min(connection.received_ns + late_ns, now_ns)
 
     def _check_silence(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]

@@ -146,6 +146,11 @@ class Peers:
         link = self._links.get(node_id)
         return link.up if link is not None else node_id == self.identity.node_id
 
+    def is_slow(self, node_id: int, since_ns: int) -> bool:
+        """Return whether a node is connected, but what it sent after a time may not have been read yet."""
+        link = self._links.get(node_id)
+        return link is not None and link.is_slow(since_ns)
+
     def has_exited(self, node_id: int) -> bool:
         """Return whether a node's process is known to have ended. A silent one may be paused or cut off."""
         link = self._links.get(node_id)

@@ -275,6 +275,11 @@ class RaftCore:
         elif self.election_ns is not None and now_ns >= self.election_ns:
             elections.on_election_timeout(self, now_ns)
 
+    @_input
+    def leader_is_slow(self, now_ns: int) -> None:
+        """Record that the leader's node is up but its messages are late, which postpones an election."""
+        elections.postpone(self, now_ns)
+
     def propose(self, now_ns: int, proposals: Sequence[Proposal], expected_term: int) -> int:
         """Append proposals as the leader of `expected_term` and return the first index.
 

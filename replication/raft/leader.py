@@ -90,6 +90,9 @@ def tick(core: RaftCore, now_ns: int) -> None:
         core.transferring_to = 0  # the transfer timed out
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
+    previous_ns = core.heartbeat_due_ns - core.settings.beat_ms * NS_PER_MS
+    for progress in core.progress.values():
+        progress.silent_beats = 0 if progress.heard_ns >= previous_ns else progress.silent_beats + 1
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
     previous_index, core.heartbeat_index = core.heartbeat_index, core.log.last_index
     if not _quorum_is_active(core, now_ns):
@@ -415,9 +418,15 @@ def is_active(core: RaftCore, now_ns: int, progress: Progress) -> bool:
 
 
 def _quorum_is_active(core: RaftCore, now_ns: int) -> bool:
+    """CheckQuorum. A slow follower counts: stepping down would add an election to the load that delays it."""
+    beats_max = core.settings.slow_ms // core.settings.beat_ms
+
     def heard(voter: int) -> bool:
         progress = core.progress.get(voter)
-        return voter == core.replica or (progress is not None and is_active(core, now_ns, progress))
+        if progress is None:
+            return voter == core.replica
+        is_slow = progress.node not in core.down and progress.silent_beats < beats_max
+        return is_slow or is_active(core, now_ns, progress)
 
     return has_quorum(core.membership.voter_sets(), heard)
 

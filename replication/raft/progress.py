@@ -42,6 +42,7 @@ class Progress:
         "replica",
         "sent_commit",
         "sequence",
+        "silent_beats",
         "window",
         "window_bytes",
     )
@@ -73,6 +74,8 @@ class Progress:
         self.loading = False
         """Whether entries for this follower are being read from disk."""
         self.heard_ns = now_ns
+        self.silent_beats = 0
+        """Heartbeat intervals without a response. Unlike time, these do not pass while the leader stalls."""
         self.acked_ns = now_ns
         """When the follower last acknowledged entries, or sending resumed. The resend timeout counts from here."""
         self.read = 0

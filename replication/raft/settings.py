@@ -15,6 +15,8 @@ class RaftSettings:
     """Interval between leader heartbeats."""
     election_ms: int = 750
     """Election and CheckQuorum timeout. Followers wait a random 1 to 2 times this value to avoid split votes."""
+    slow_ms: int = 5_000
+    """Replaces `election_ms` for a replica whose node is up, because its messages are probably only late."""
     resend_ms: int = 500
     """Time after which an unanswered append is considered lost."""
     append_bytes: int = 1 << 20

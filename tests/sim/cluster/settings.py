@@ -29,6 +29,7 @@ def settings_of(shape: Shape) -> Settings:
     raft = RaftSettings(
         beat_ms=shape.beat_ms,
         election_ms=shape.election_ms,
+        slow_ms=4 * shape.election_ms,
         resend_ms=shape.election_ms,
         append_bytes=shape.append_bytes,
         window_messages=shape.window_messages,

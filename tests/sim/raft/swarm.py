@@ -112,6 +112,7 @@ def _settings(random: Random) -> RaftSettings:
     return RaftSettings(
         beat_ms=random.choice((30, 100)),
         election_ms=election,
+        slow_ms=0,  # it relies on node events, which only the cluster simulator reports for every fault
         resend_ms=random.choice((100, 500)),
         append_bytes=random.choice((1 << 20, 100, 500)),
         window_messages=random.choice((256, 1, 2, 8)),

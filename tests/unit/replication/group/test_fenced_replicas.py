@@ -34,6 +34,9 @@ class Links:
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """See Links."""
 
+    def is_slow(self, node_id: int, since_ns: int) -> bool:
+        return False
+
     def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
         """See Links."""
 
