@@ -23,6 +23,7 @@ _logger = structlog.get_logger("plait.gateways.kafka")
 BATCHES_MAX = 10_000
 """Maximum batches in one request, which bounds the time that it blocks the event loop."""
 TOPIC_IDS_SINCE = 13
+_RETRIED = (Code.NOT_ENOUGH_REPLICAS, Code.NOT_LEADER_OR_FOLLOWER, Code.REQUEST_TIMED_OUT)
 
 
 class _Producer:
@@ -30,6 +31,7 @@ class _Producer:
 
     def __init__(self, session: Session) -> None:
         self.runs = SequenceRuns()
+        self.batches_pending = 0
         self._session = session
         self._gone = False
 
@@ -67,6 +69,7 @@ class _Produce:
             for partition in topic.partition_data:
                 results.append(result := {"index": partition.index})
                 self._pending += 1
+                self._producer.batches_pending += 1
                 self._submit(key, partition.index, partition.records or b"", result)
         if body.acks:  # without acks, a client may disconnect as soon as it has sent its last request
             self.response.when_abandoned(self._producer.on_disconnect)
@@ -99,8 +102,7 @@ class _Produce:
         request = self._request
         try:
             topic = self._topics.find(key)
-            # Without acks the client cannot retry, so the broker forwards its batch to the leader.
-            if request.body.acks or partition < 0:
+            if partition < 0 or self._needs_leader(batch):
                 self._topics.check_leader(topic, partition)
             wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1
             flow = FlowControl(self._producer.on_wait, unacknowledged=not request.body.acks)
@@ -113,7 +115,20 @@ class _Produce:
             promise.then(partial(_report_append_time, result))
         return promise
 
+    def _needs_leader(self, batch: memoryview | bytes) -> bool:
+        """Return whether to send the client to the partition's leader, instead of forwarding the batch.
+
+        A client cannot retry without acks, and without idempotence its later batches overtake the retry. The
+        latter is still sent away from a node that seems cut off, if that node holds no other batch of it.
+        """
+        if not self._request.body.acks:
+            return False
+        if read_header(batch).producer_id >= 0:
+            return True
+        return self._producer.batches_pending == 1 and self._topics.seems_cut_off()
+
     def _on_result(self, batch: memoryview | bytes, result: Response, promise: Promise[Published]) -> None:
+        self._producer.batches_pending -= 1
         if promise.error is None:
             published = promise.result()
             result["base_offset"] = published.base_offset
@@ -122,7 +137,7 @@ class _Produce:
         else:
             result["error_code"] = self._code(promise.error, batch)
             result["error_message"] = self._failure = self._request.message(promise.error)
-            if isinstance(promise.error, Overloaded) and read_header(batch).producer_id < 0:
+            if result["error_code"] in _RETRIED and read_header(batch).producer_id < 0:
                 # Requests that are still unread would overtake the retry. The client resends them all in order.
                 self._request.session.close_after_responses()
         self._count_down()

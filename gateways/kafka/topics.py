@@ -68,6 +68,10 @@ class Topics:
         leader = self._session.broker.topology.leader(topic, partition, self._listener)
         return leader.node_id or NO_NODE, leader.term
 
+    def seems_cut_off(self) -> bool:
+        """Return whether this node knows no leader of the catalogue."""
+        return not self._session.broker.topology.controller(self._listener)
+
     def check_leader(self, topic: TopicView, partition: int, current_leader_epoch: int = -1) -> int:
         """Return the leader epoch. Raises KafkaError unless Metadata sends the partition's clients here."""
         if not 0 <= partition < len(topic.groups):

@@ -1,4 +1,4 @@
-"""Holds a client's batches for one partition while it is overloaded, and resends them in order.
+"""Holds a client's batches for one partition while it is overloaded or has no leader, and resends them in order.
 
 This is for clients that pipeline batches and would not keep their order when they retry, or cannot retry. Each
 batch names the one before it, and the leader refuses it unless it has accepted that one. A refusal therefore ends
@@ -26,7 +26,7 @@ from node.routing.publish_forwarder import (
 )
 from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.batch import BatchHeader
-from plait.wire.errors import Closed, Overloaded, PlaitError
+from plait.wire.errors import Closed, NotLeader, Overloaded, PlaitError
 from replication.runtime.actor import Actor, Promise
 from replication.runtime.environment import Buffer
 
@@ -72,10 +72,14 @@ class _Lane(Actor):
         self._send()
 
     def _gives_up(self, entry: _Entry, refusal: PlaitError) -> bool:
-        is_late = self._lanes.forwarder.now_ns() >= entry.deadline_ns
+        left_ns = entry.deadline_ns - self._lanes.forwarder.now_ns()
         if entry.flow.unacknowledged:
-            return is_late and entry.promise.abandoned
-        return is_late or entry.promise.abandoned or not isinstance(refusal, Overloaded)
+            return left_ns <= 0 and entry.promise.abandoned
+        if entry.promise.abandoned:
+            return True
+        if isinstance(refusal, NotLeader) and entry.header.producer_id < 0:
+            return left_ns < SEARCH_MS * NS_PER_MS  # another search would end after the deadline
+        return left_ns <= 0 or not isinstance(refusal, Overloaded)
 
     def _send(self) -> None:
         if self._is_sending:  # a result that is known at once must not recurse

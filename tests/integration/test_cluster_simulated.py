@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextvars import copy_context
 from random import Random
 
 import anyio
@@ -20,6 +21,7 @@ from tests.sampling import sampled
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet
+from tests.sim.pauses import NODE
 from tests.sim.run import Trace, run_sim
 
 HOSTS = {1: "one", 2: "two", 3: "three"}
@@ -70,8 +72,10 @@ class World:
     async def start(self) -> None:
         """All nodes, from empty disks."""
         async with trio.open_nursery() as opening:
-            for node_id in HOSTS:
-                opening.start_soon(self._open, node_id)
+            for node_id, host in HOSTS.items():
+                context = copy_context()
+                context.run(NODE.set, host)
+                context.run(opening.start_soon, self._open, node_id)
 
     async def _open(self, node_id: int) -> None:
         network = self.internet.network(HOSTS[node_id])

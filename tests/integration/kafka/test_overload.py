@@ -137,3 +137,34 @@ def test_batches_in_flight_outlast_a_long_election(cluster, name):
         assert [result(raw.receive(PRODUCE, 9)).error_code for _ in range(20)] == [Code.NONE] * 20
     with cluster.native() as client:
         assert numbers(client, name) == list(range(-1, 20))
+
+
+@pytest.mark.verify
+def test_batches_without_idempotence_are_forwarded_to_the_leader(cluster, name):
+    with cluster.native() as client:
+        client.topic(name).publish(b"-1 ")
+        leader, values = cluster.leader(name), numbered(200)
+        with next(node for node in cluster.nodes if node is not leader).raw() as raw:
+            wait_until(lambda: raw.call(METADATA, 9, topics=[{"name": name}]).topics[0].partitions)
+            raw.socket.sendall(burst(name, values))
+            assert [result(raw.receive(PRODUCE, 9)).error_code for _ in values] == [Code.NONE] * len(values)
+        assert numbers(client, name) == list(range(-1, 200))
+
+
+@pytest.mark.verify
+def test_node_without_a_majority_sends_a_producer_away_and_starts_no_later_batch(cluster, name):
+    with cluster.native() as client:
+        client.topic(name).publish(b"-1 ")
+    survivor, *others = cluster.nodes
+    with survivor.raw() as raw:
+
+        def knows_no_leader():
+            metadata = raw.call(METADATA, 9, topics=[{"name": name}])
+            return metadata.topics[0].partitions[0].leader_id == -1
+
+        wait_until(lambda: raw.call(METADATA, 9, topics=[{"name": name}]).topics[0].partitions)
+        for node in others:
+            node.kill()
+        wait_until(knows_no_leader)
+        raw.socket.sendall(burst(name, numbered(2), timeout_ms=100))
+        assert result(raw.receive(PRODUCE, 9)).error_code == Code.NOT_LEADER_OR_FOLLOWER

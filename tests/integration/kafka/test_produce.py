@@ -221,7 +221,7 @@ def test_an_idempotent_producer_stores_each_record_once_through_a_leader_kill(cl
 
 
 @pytest.mark.verify
-def test_only_the_leader_takes_acknowledged_batches(cluster, name):
+def test_only_the_leader_takes_idempotent_batches(cluster, name):
     with cluster.native() as client:
         topic = client.topic(name, replicas=3)
 
@@ -231,9 +231,7 @@ def test_only_the_leader_takes_acknowledged_batches(cluster, name):
                 cluster.nodes[1].raw() as second,
                 cluster.nodes[2].raw() as third,
             ):
-                return sorted(
-                    produce(raw, name, encode_batch([b"a"], 1)).error_code for raw in (first, second, third)
-                )
+                return sorted(produce(raw, name, sequenced(raw)(0)).error_code for raw in (first, second, third))
 
         wait_until(lambda: codes() == [Code.NONE, Code.NOT_LEADER_OR_FOLLOWER, Code.NOT_LEADER_OR_FOLLOWER])
         for node in cluster.nodes:
