@@ -8,10 +8,12 @@ from hashlib import sha256
 
 from gateways.sqs.errors import AwsError
 from gateways.sqs.message import DEDUP_ID, MESSAGE_ID
+from gateways.sqs.queue import SqsQueue
 from node.broker.access.session import BrokerSession
 from plait.wire import delivery
 
 _ID = re.compile("[!-~]{1,128}")
+_TAG_DIGITS = 8
 _WRONG_QUEUE_TYPE = "The request include parameter that is not valid for this queue type."  # AWS's wording
 
 
@@ -42,9 +44,33 @@ def ordering_headers(
             "explicitly",
         )
     if attributes.get("DeduplicationScope") == "messageGroup":
-        # No client's id contains a space. The hash keeps the pair within the size limit of an id.
-        dedup_id = "group " + sha256(f"{group_id} {dedup_id}".encode()).hexdigest()
+        dedup_id = _id_in_group(group_id, dedup_id)
     return [*headers, (delivery.DEDUP, dedup_id.encode())]
+
+
+def tagged_message_id(message_id: str, group_id: str) -> str:
+    """End a MessageId with a hash of its group, because a queue remembers only that id of an original."""
+    return message_id[:-_TAG_DIGITS] + sha256(group_id.encode()).hexdigest()[:_TAG_DIGITS]
+
+
+async def match_earlier_scope(
+    session: BrokerSession, queue: SqsQueue, unsent: Sequence[list[tuple[str, bytes | None]]]
+) -> None:
+    """Give a retry the deduplication id that its original got before a change of DeduplicationScope.
+
+    Changes the headers in place. A message of another group is no retry, and follows the new scope.
+    """
+    candidates = []
+    for headers in unsent:
+        values = dict(headers)
+        group_id, dedup_id = ((values[name] or b"").decode() for name in (delivery.GROUP, DEDUP_ID))
+        candidates.append(
+            (group_id, dedup_id if queue.deduplicates_by_group else _id_in_group(group_id, dedup_id))
+        )
+    found = await session.publisher.originals(queue.name, [earlier for _, earlier in candidates]).wait()
+    for headers, (group_id, earlier) in zip(unsent, candidates, strict=True):
+        if earlier in found and (message_id := found[earlier][1]) == tagged_message_id(message_id, group_id):
+            headers[:] = [(name, earlier.encode() if name == delivery.DEDUP else value) for name, value in headers]
 
 
 async def originals(
@@ -78,6 +104,11 @@ def attempt_request_id(attempt_id: str) -> str:
 
 def expired_handle(handle: str) -> AwsError:
     return _invalid("ReceiptHandle", handle, "The receipt handle has expired.")
+
+
+def _id_in_group(group_id: str, dedup_id: str) -> str:
+    """No client's id contains a space. The hash keeps the pair within the size limit of an id."""
+    return "group " + sha256(f"{group_id} {dedup_id}".encode()).hexdigest()
 
 
 def _check_id(parameter: str, value: str) -> None:

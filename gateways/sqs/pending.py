@@ -22,10 +22,13 @@ def on_queue(request: Request, url: str, action: Callable[[SqsQueue], Pending]) 
         return action(queue)
 
     async def after_refresh() -> Result:
-        pending = action(await find_any(request.broker, name))
-        return await (pending.wait() if isinstance(pending, Promise) else pending)
+        return await result_of(action(await find_any(request.broker, name)))
 
     return after_refresh()
+
+
+def result_of(pending: Pending) -> Awaitable[Result]:
+    return pending.wait() if isinstance(pending, Promise) else pending
 
 
 def when_done(sources: Sequence[Promise[Any]], finish: Callable[[], Result | Promise[Result]]) -> Promise[Result]:

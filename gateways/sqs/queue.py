@@ -18,8 +18,11 @@ from plait.wire.errors import InUse
 
 ATTRIBUTE_PREFIX = "sqs."
 FIFO_SUFFIX = ".fifo"
+MODIFIED = "LastModifiedTimestamp"
 MESSAGE_BYTES_MAX = 1_048_576
 WAIT_S_MAX = 20
+CHANGE_MARGIN_MS = 60_000
+"""Allows for a change that reaches a node late, and for clocks that differ."""
 UPDATE_ATTEMPTS_MAX = 20
 """How often an update is recomputed because another request changed the queue first."""
 
@@ -70,6 +73,13 @@ class SqsQueue:
     @property
     def deduplicates_by_group(self) -> bool:
         return self.attribute("DeduplicationScope") == "messageGroup"
+
+    def changed_in_dedup_window(self, now_ms: int) -> bool:
+        """Return whether the queue may still remember ids from before its attributes last changed."""
+        text = self.attribute(MODIFIED) or ""
+        if not (text.isdecimal() and len(text) < 20):
+            return False
+        return now_ms < int(text) * 1_000 + self.settings.dedup_window_ms + CHANGE_MARGIN_MS
 
     def attribute(self, name: str) -> str | None:
         attributes = self.settings.attributes

@@ -15,6 +15,7 @@ from gateways.sqs.errors import SQS, AwsError
 from gateways.sqs.failover import retrying, through_failover
 from gateways.sqs.queue import (
     FIFO_SUFFIX,
+    MODIFIED,
     SqsQueue,
     find_queue,
     list_queues,
@@ -38,13 +39,12 @@ NAME_CHARACTERS_MAX = 80
 PAGE_QUEUES_MAX = 1_000
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+")
-_MODIFIED = "LastModifiedTimestamp"
 _COUNTS = (
     "ApproximateNumberOfMessages",
     "ApproximateNumberOfMessagesNotVisible",
     "ApproximateNumberOfMessagesDelayed",
 )
-_READABLE = SETTABLE | {"All", "CreatedTimestamp", "QueueArn", _MODIFIED, *_COUNTS}
+_READABLE = SETTABLE | {"All", "CreatedTimestamp", "QueueArn", MODIFIED, *_COUNTS}
 
 
 class GetQueueUrl(Params):
@@ -161,7 +161,7 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
     values = describe(request, queue) | {
         "QueueArn": request.arn(SQS, queue.name),
         "CreatedTimestamp": created,
-        _MODIFIED: queue.attribute(_MODIFIED) or created,
+        MODIFIED: queue.attribute(MODIFIED) or created,
     }
     if not wanted.isdisjoint(("All", *_COUNTS)):  # only the counts need the partition's leader
         values |= zip(_COUNTS, map(str, await _counts(request, queue)), strict=True)
@@ -184,7 +184,7 @@ async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
 async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
     queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
     attributes = await parse_attributes(request, queue, params.attributes)
-    attributes.values[_MODIFIED] = str(request.env.clock.wall_ms() // 1_000)
+    attributes.values[MODIFIED] = str(request.env.clock.wall_ms() // 1_000)
     await update_queue(request.broker, queue.name, attributes.settings)
     return {}
 

@@ -81,9 +81,8 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         messages = list(_messages(request, params, queue, received))
         for group_id, _, message in messages:
             groups.setdefault(group_id if queue.fifo else "", []).append(message)
-        for group_id, is_retry, _ in messages if queue.fifo else ():
-            if is_retry:  # as on AWS, such a group follows those that were waiting
-                groups[group_id] = groups.pop(group_id)
+        for group_id in dict.fromkeys(group_id for group_id, is_retry, _ in messages if is_retry and queue.fifo):
+            groups[group_id] = groups.pop(group_id)  # as on AWS, a retried group follows those that were waiting
         result = {"Messages": [message for group in groups.values() for message in group]}
         if visibility_ms and not attempt_id:
             return result

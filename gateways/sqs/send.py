@@ -21,7 +21,7 @@ from gateways.sqs.message_checks import (
     checked_system_attributes,
     without_padding,
 )
-from gateways.sqs.pending import Pending, on_queue, when_done
+from gateways.sqs.pending import Pending, on_queue, result_of, when_done
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.topics import check_can_send
@@ -112,6 +112,8 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
     check_range("DelaySeconds", content.delay_seconds, 0, DELAY_S_MAX)
     message = Message(request.context.new_id(), body, {}, request.principal.user, request.trace_header)
     message.group_id, message.dedup_id = content.message_group_id or "", content.message_deduplication_id or ""
+    if queue.fifo:
+        message.message_id = fifo.tagged_message_id(message.message_id, message.group_id)
     result: Result = {"MessageId": message.message_id, "MD5OfMessageBody": body_md5(body)}
     if content.message_attributes:
         attributes = checked_attributes(content.message_attributes)
@@ -145,6 +147,23 @@ def _ordering_headers(queue: SqsQueue, content: Content, body: bytes) -> list[tu
 
 
 def _store(
+    request: Request,
+    queue: SqsQueue,
+    messages: Sequence[Outgoing | AwsError],
+    respond: Callable[[list[Result | Exception]], Result],
+) -> Pending:
+    if not (queue.fifo and queue.changed_in_dedup_window(request.env.clock.wall_ms())):
+        return _publish(request, queue, messages, respond)
+
+    async def after_matching() -> Result:
+        unsent = [each.headers for each in messages if isinstance(each, Outgoing)]
+        await fifo.match_earlier_scope(request.broker, queue, unsent)
+        return await result_of(_publish(request, queue, messages, respond))
+
+    return after_matching()
+
+
+def _publish(
     request: Request,
     queue: SqsQueue,
     messages: Sequence[Outgoing | AwsError],

@@ -17,8 +17,8 @@ from gateways.sqs.queue import SqsQueue
 from gateways.sqs.receipts import decode_receipt
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
 from gateways.sqs.topics import check_can_receive
-from node.broker import Settled
-from plait.wire.errors import BadRequest
+from node.broker import Settled, TraceQuery
+from plait.wire.errors import BadRequest, PlaitError
 from replication.runtime.actor import Promise
 
 
@@ -119,6 +119,10 @@ def _settle(
         source = cluster_id, call.topic_id
         results[call] = settle(*queue.source, source, call.partition, call.action, call.span_ms, items)
 
+    def is_lost(call: Call, offset: int) -> bool:
+        settled = results[call].value
+        return settled is not None and any(first <= offset <= last for first, last in settled.lost)
+
     def outcome(change: Change, plan: tuple[Call, int] | AwsError) -> Result | Exception:
         if isinstance(plan, AwsError):
             return plan
@@ -126,14 +130,38 @@ def _settle(
         error = results[call].error
         if error is not None:  # BadRequest means that the handle is from another queue
             return _invalid_handle(change[0]) if isinstance(error, BadRequest) else error
-        if not any(first <= offset <= last for first, last in results[call].result().lost):
+        if not is_lost(call, offset):
             return {}
         if queue.fifo:
             return expired_handle(change[0])
         reason = "Message does not exist or is not available for visibility timeout change"
         return invalid_value("ReceiptHandle", change[0], reason)
 
-    return when_done(list(results.values()), lambda: respond(list(map(outcome, changes, plans))))
+    if not queue.fifo:
+        return when_done(list(results.values()), lambda: respond(list(map(outcome, changes, plans))))
+
+    async def respond_for_fifo() -> Result:
+        await when_done(list(results.values()), dict).wait()
+        outcomes = list(map(outcome, changes, plans))
+        for index, plan in enumerate(plans):
+            if not isinstance(plan, AwsError) and plan[0].action == "ack" and is_lost(*plan):
+                try:
+                    if await _was_discarded(request, queue, plan[0].partition, plan[1]):
+                        outcomes[index] = {}
+                except PlaitError as error:
+                    outcomes[index] = error
+        return respond(outcomes)
+
+    return respond_for_fifo()
+
+
+async def _was_discarded(request: Request, queue: SqsQueue, partition: int, offset: int) -> bool:
+    """Return whether a purge or retention removed a message, so that the worker who held it may still delete it.
+
+    A message that the history no longer knows counts too: it cannot be received again either.
+    """
+    trace = await request.broker.reader.trace(queue.name, partition, TraceQuery("", offset)).wait()
+    return trace.state in ("dropped", "gone")
 
 
 def _plan(request: Request, queue: SqsQueue, handle: str, timeout_s: int | None) -> tuple[Call, int, int]:

@@ -113,6 +113,34 @@ def test_deduplication_scope_can_be_the_group(sqs, name):
     assert ids == [sha256(b"same").hexdigest()] * 2
 
 
+@pytest.mark.parametrize(("old", "new"), [("queue", "messageGroup"), ("messageGroup", "queue")])
+def test_retry_across_a_change_of_scope_is_stored_once(sqs, name, old, new):
+    queue = Queue(sqs, name, DeduplicationScope=old)
+    originals = [queue.send("first", MessageDeduplicationId="x"), queue.send("a2")]
+    sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"DeduplicationScope": new})
+    retries = [queue.send("first", MessageDeduplicationId="x"), queue.send_batch("a2", "a3")[0]]
+    assert list(map(identity, retries)) == list(map(identity, originals))
+    queue.send("other group", "b", MessageDeduplicationId="x")
+    assert bodies(queue.receive()) == ["first", "a2", "a3", "other group"]
+
+
+def test_retried_groups_keep_their_order_behind_waiting_ones(queue):
+    queue.send_batch("a1", "b1", "b2", "c1", "a2")
+    assert bodies(queue.receive(3, VisibilityTimeout=0)) == ["a1", "a2", "b1"]
+    assert bodies(queue.receive()) == ["c1", "a1", "a2", "b1", "b2"]
+
+
+def test_worker_can_delete_a_message_that_was_purged(sqs, queue):
+    queue.send_batch("a1", "a2", "b1")
+    first, *others = queue.receive()
+    sqs.purge_queue(QueueUrl=queue.url)
+    queue.send("a3")
+    queue.delete(first)
+    entries = [{"Id": each["Body"], "ReceiptHandle": each["ReceiptHandle"]} for each in others]
+    assert len(sqs.delete_message_batch(QueueUrl=queue.url, Entries=entries)["Successful"]) == 2
+    assert bodies(queue.receive()) == ["a3"]
+
+
 def test_receive_attempt_is_repeated_and_restarts_the_timeout(queue):
     queue.send_batch("a1", "a2")
     first = queue.receive(ReceiveRequestAttemptId="try", VisibilityTimeout=600)
