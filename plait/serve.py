@@ -379,7 +379,15 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             if plan.addresses.sqs is not None:
                 from gateways.sqs.server import SqsGateway
 
-                sqs = SqsGateway(tls.for_clients("sqs"), node.broker, *plan.addresses.sqs, limits, tls=has_tls)
+                sqs = SqsGateway(
+                    tls.for_clients("sqs"),
+                    node.broker,
+                    *plan.addresses.sqs,
+                    limits,
+                    tls=has_tls,
+                    home_region=settings.sqs_region,
+                    cooldowns=settings.sqs_cooldowns,
+                )
                 sqs.hosts = http_hosts(settings, plan.addresses.sqs[0])
                 gateways.append(sqs)
                 metrics.sources.append(sqs.put_metrics)

@@ -7,7 +7,7 @@ protocols. The annotation of its second argument says how to decode and type-che
         tags: dict[str, str]      # "Tags", required; msgspec.field(name=...) gives an irregular name
 
     async def tag_queue(request: Request, params: TagQueue) -> Result:
-        name = queue_name(params.queue_url)
+        name = request.queue_name(params.queue_url)
         if not params.tags:
             raise AwsError("MissingParameter", "The request must contain the parameter Tags.")
         await request.broker.admin.describe(name).wait()

@@ -1,4 +1,4 @@
-"""Queue URLs and ARNs. A cluster is one account in every region, so only their last part identifies anything."""
+"""Queue URLs and ARNs. A cluster is one account, so only their name and region (regions.py) identify anything."""
 
 from __future__ import annotations
 
@@ -16,6 +16,18 @@ def queue_name(url: str) -> str:
     if not name:
         raise AwsError("MissingParameter", "The request must contain the parameter QueueUrl.")
     return unquote(name) if "%" in name else name
+
+
+def url_region(url: str) -> str:
+    """Return the region in a queue URL of the form .../REGION.ACCOUNT/NAME, or an empty string."""
+    return (
+        url.rstrip("/").rpartition("/")[0].rpartition("/")[2].rpartition(".")[0] if f".{ACCOUNT}/" in url else ""
+    )
+
+
+def arn_region(arn: str) -> str:
+    """`arn` must be valid."""
+    return arn.split(":", 4)[3]
 
 
 def arn_resource(arn: str, service: str) -> str | None:

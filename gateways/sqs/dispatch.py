@@ -12,14 +12,14 @@ import msgspec
 import trio
 
 from gateways.common.http.messages import HttpRequest, HttpResponse
-from gateways.sqs import json_protocol, query_protocol, xml_responses
+from gateways.sqs import json_protocol, query_json, query_protocol, xml_responses
 from gateways.sqs.auth import Authenticator
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.query_protocol import Form
 from gateways.sqs.request import TARGET_HEADER, Context, Handler, Handlers, Request, Result
 from replication.runtime.actor import Promise
 
-_QUEUE_PATH = re.compile(rb"/\d{12}/[^/?]")
+_QUEUE_PATH = re.compile(rb"/(?:[a-z0-9-]+\.)?\d{12}/[^/?]")
 
 
 class Route:
@@ -62,12 +62,16 @@ class Dispatcher:
             http.cancel = scope.cancel
             self._context.node.tasks.spawn("sqs request", self._await, request, result, scope)
 
-    def encode_error(self, error: AwsError, service: str = SQS, *, is_json: bool = False) -> HttpResponse:
+    def encode_error(
+        self, error: AwsError, service: str = SQS, *, is_json: bool = False, wants_json: bool = False
+    ) -> HttpResponse:
         self.counters.errors[error.shape] += 1
         if is_json:
             response = json_protocol.encode_error(error, self._context.new_id())
         else:
-            response = xml_responses.encode_error(service, error, self._context.new_id())
+            response = (query_json if wants_json else xml_responses).encode_error(
+                service, error, self._context.new_id()
+            )
         # After a signature error, the SDKs correct their clock from this header.
         date = formatdate(self._context.env.clock.wall_ms() // 1000, usegmt=True)
         response.headers += f"Date: {date}\r\n".encode()
@@ -136,11 +140,15 @@ class Dispatcher:
             if request.is_json:
                 response = json_protocol.encode_result(result, request_id)
             else:
-                response = xml_responses.encode_result(request.service, request.action, result, request_id)
+                encoding = query_json if request.wants_json else xml_responses
+                response = encoding.encode_result(request.service, request.action, result, request_id)
         except Exception as error:  # a result that cannot be encoded is a bug
             self._fail(request, error)
         else:
             request.http.respond(response)
 
     def _fail(self, request: Request, error: Exception) -> None:
-        request.http.respond(self.encode_error(request.error(error), request.service, is_json=request.is_json))
+        response = self.encode_error(
+            request.error(error), request.service, is_json=request.is_json, wants_json=request.wants_json
+        )
+        request.http.respond(response)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from gateways.sqs.addresses import queue_name
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Request, Result
 from gateways.sqs.topics import find_any, lookup_any
@@ -16,7 +15,7 @@ Pending = Promise[Result] | Awaitable[Result]
 
 def on_queue(request: Request, url: str, action: Callable[[SqsQueue], Pending]) -> Pending:
     """Call `action` with the queue at `url`: at once, unless this node must first learn of the queue."""
-    name = queue_name(url)
+    name = request.queue_name(url)
     queue = lookup_any(request.broker, name)
     if queue is not None:
         return action(queue)

@@ -20,6 +20,8 @@ VERSIONS = {"2012-11-05": SQS, "2010-03-31": SNS}
 PARAMETERS_MAX = 2_000
 DEPTH_MAX = 10
 """Maximum parts of a parameter's name."""
+MAPS = frozenset(("Attributes", "MessageAttributes", "Tags"))
+"""The fields of a result whose dict is a map. Any other dict is a structure."""
 
 Form = dict[str, Any]
 """A tree of name parts, with text at the leaves."""

@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from gateways.sqs.addresses import queue_name
 from gateways.sqs.errors import SQS, AwsError
 from gateways.sqs.failover import retrying
 from gateways.sqs.queue import SqsQueue, update_queue
@@ -41,15 +40,9 @@ class AddPermission(QueueParams):
 
 async def _add(request: Request, params: AddPermission) -> Result:
     _check(params)
-    name = queue_name(params.queue_url)
+    name = request.queue_name(params.queue_url)
     arn = request.arn(SQS, name)
-    statement = {
-        "Sid": params.label,
-        "Effect": "Allow",
-        "Principal": {"AWS": _one_or_all([f"arn:aws:iam::{account}:root" for account in params.accounts])},
-        "Action": _one_or_all([f"SQS:{action}" for action in params.actions]),
-        "Resource": arn,
-    }
+    statement = allow_statement(params.label, params.accounts, SQS, params.actions, arn)
 
     def change(queue: SqsQueue) -> dict[str, Any]:
         policy, labelled, others = _split(queue, params.label)
@@ -69,7 +62,7 @@ async def _remove(request: Request, params: RemovePermission) -> Result:
             raise _invalid("Label", params.label, "can't find label.")
         return _with_statements(queue, policy, others)
 
-    await update_queue(request.broker, queue_name(params.queue_url), change)
+    await update_queue(request.broker, request.queue_name(params.queue_url), change)
     return {}
 
 
@@ -90,10 +83,25 @@ def _check(params: AddPermission) -> None:
 def _split(queue: SqsQueue, label: str) -> tuple[dict[str, Any], list[Any], list[Any]]:
     """Return a queue's policy, its statements with the label, and its other statements."""
     policy = parse_document("Policy", queue.attribute("Policy") or "{}")
+    return policy, *split_statements(policy, label)
+
+
+def allow_statement(label: str, accounts: list[str], service: str, actions: list[str], arn: str) -> dict[str, Any]:
+    return {
+        "Sid": label,
+        "Effect": "Allow",
+        "Principal": {"AWS": _one_or_all([f"arn:aws:iam::{account}:root" for account in accounts])},
+        "Action": _one_or_all([f"{service.upper()}:{action}" for action in actions]),
+        "Resource": arn,
+    }
+
+
+def split_statements(policy: dict[str, Any], label: str) -> tuple[list[Any], list[Any]]:
+    """Return a policy's statements with the label, and the others."""
     found = policy.get("Statement", [])
     statements = found if isinstance(found, list) else [found]
     labelled = [each for each in statements if isinstance(each, dict) and each.get("Sid") == label]
-    return policy, labelled, [each for each in statements if each not in labelled]
+    return labelled, [each for each in statements if each not in labelled]
 
 
 def _with_statements(queue: SqsQueue, policy: dict[str, Any], statements: list[Any]) -> dict[str, Any]:

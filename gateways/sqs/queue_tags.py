@@ -7,7 +7,6 @@ from typing import Any
 
 from msgspec import field
 
-from gateways.sqs.addresses import queue_name
 from gateways.sqs.errors import AwsError
 from gateways.sqs.failover import retrying
 from gateways.sqs.queue import ATTRIBUTE_PREFIX, SqsQueue, find_queue, update_queue
@@ -54,19 +53,23 @@ def _check_keys(keys: Iterable[str]) -> None:
 async def _tag(request: Request, params: TagQueue) -> Result:
     if not params.tags:
         raise AwsError("MissingParameter", "The request must contain the parameter Tags.")
-    await update_queue(request.broker, queue_name(params.queue_url), lambda queue: with_tags(queue, params.tags))
+    await update_queue(
+        request.broker, request.queue_name(params.queue_url), lambda queue: with_tags(queue, params.tags)
+    )
     return {}
 
 
 async def _untag(request: Request, params: UntagQueue) -> Result:
     _check_keys(params.tag_keys or [""])
     removed = dict.fromkeys(_PREFIX + key for key in params.tag_keys)
-    await update_queue(request.broker, queue_name(params.queue_url), lambda queue: queue.with_attributes(removed))
+    await update_queue(
+        request.broker, request.queue_name(params.queue_url), lambda queue: queue.with_attributes(removed)
+    )
     return {}
 
 
 async def _list(request: Request, params: QueueParams) -> Result:
-    tags = tags_of(await find_queue(request.broker, queue_name(params.queue_url), current=True))
+    tags = tags_of(await find_queue(request.broker, request.queue_name(params.queue_url), current=True))
     return {"Tags": tags} if tags else {}
 
 

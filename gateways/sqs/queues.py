@@ -10,7 +10,7 @@ from msgspec import field
 
 from cluster.model.topic_settings import QueueSettings
 from gateways.sqs import queue_policy, queue_tags
-from gateways.sqs.addresses import queue_name
+from gateways.sqs.cooldowns import COOLDOWN_S
 from gateways.sqs.errors import SQS, AwsError
 from gateways.sqs.failover import retrying, through_failover
 from gateways.sqs.queue import (
@@ -72,18 +72,25 @@ class SetQueueAttributes(QueueParams):
 
 
 async def _create(request: Request, params: CreateQueue) -> Result:
-    name, broker = params.queue_name, request.broker
+    name, broker = request.stored_name(params.queue_name), request.broker
+    request.context.regions.note_create(request.region)
     if SEPARATOR in name:
         await broker.topology.refresh().wait()
         if parent := parent_topic(broker, name):
             return await _subscribe(request, params, parent[0].name, parent[1])
     fifo = params.attributes.get("FifoQueue", "").lower() == "true"
-    _check_name(name, fifo)
+    _check_name(params.queue_name, fifo)
     new = SqsQueue(name, 0, 1, QueueSettings(), 0)
     attributes = await parse_attributes(request, new, params.attributes)
     await broker.topology.refresh().wait()
     existing = lookup(broker, name)
     if existing is None:
+        if request.context.cooldowns and request.context.cooldowns.is_running("delete", name):
+            raise AwsError(
+                "QueueDeletedRecently",
+                f"You must wait {COOLDOWN_S} seconds after deleting a queue before you can create another with "
+                "the same name.",
+            )
         new.settings = replace(new.settings, **queue_tags.with_tags(new, params.tags))
         settings = {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | attributes.settings(new)
         try:
@@ -102,7 +109,7 @@ async def _subscribe(request: Request, params: CreateQueue, topic: str, subscrip
         message = f"{params.queue_name} is a subscription, and takes no attributes or tags."
         raise AwsError("InvalidParameterValue", f"{message} Use `plait subscription set`.")
     await request.broker.subscriptions.subscribe(topic, subscription, {}).wait()
-    return {"QueueUrl": request.queue_url(params.queue_name)}
+    return {"QueueUrl": request.queue_url(request.stored_name(params.queue_name))}
 
 
 def _check_name(name: str, fifo: bool) -> None:
@@ -131,7 +138,7 @@ def _check_same(queue: SqsQueue, attributes: Attributes, tags: dict[str, str]) -
 
 
 async def _get_url(request: Request, params: GetQueueUrl) -> Result:
-    queue = await find_any(request.broker, params.queue_name, current=True)
+    queue = await find_any(request.broker, request.stored_name(params.queue_name), current=True)
     return {"QueueUrl": request.queue_url(queue.name)}
 
 
@@ -144,8 +151,9 @@ async def _list(request: Request, params: ListQueues) -> Result:
     except ValueError:
         raise AwsError("InvalidParameterValue", "NextToken is not one that ListQueues returned.") from None
     await request.broker.topology.refresh().wait()
-    names = [queue.name for queue in list_queues(request.broker)]
-    names = [name for name in names if name > after and name.startswith(params.queue_name_prefix)]
+    names = request.local_names(queue.name for queue in list_queues(request.broker))
+    prefix = request.stored_name(params.queue_name_prefix)
+    names = [name for name in names if name > after and name.startswith(prefix)]
     result: Result = {"QueueUrls": [request.queue_url(name) for name in names[:limit]]} if names else {}
     if params.max_results is not None and len(names) > limit:
         result["NextToken"] = names[limit - 1].encode().hex()
@@ -153,7 +161,7 @@ async def _list(request: Request, params: ListQueues) -> Result:
 
 
 async def _get_attributes(request: Request, params: GetQueueAttributes) -> Result:
-    queue = await find_any(request.broker, queue_name(params.queue_url), current=True)
+    queue = await find_any(request.broker, request.queue_name(params.queue_url), current=True)
     wanted = set(params.attribute_names)
     if unknown := wanted - _READABLE:
         raise unknown_attribute(min(unknown))
@@ -182,7 +190,7 @@ async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
 
 
 async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
-    queue = await find_queue(request.broker, queue_name(params.queue_url), current=True)
+    queue = await find_queue(request.broker, request.queue_name(params.queue_url), current=True)
     attributes = await parse_attributes(request, queue, params.attributes)
     attributes.values[MODIFIED] = str(request.env.clock.wall_ms() // 1_000)
     await update_queue(request.broker, queue.name, attributes.settings)
@@ -190,19 +198,26 @@ async def _set_attributes(request: Request, params: SetQueueAttributes) -> Resul
 
 
 async def _purge(request: Request, params: QueueParams) -> Result:
-    queue = await find_any(request.broker, queue_name(params.queue_url), current=True)
+    queue = await find_any(request.broker, request.queue_name(params.queue_url), current=True)
     check_can_receive(queue)
+    cooldowns, identity = request.context.cooldowns, (queue.id, queue.subscription_id)
+    if cooldowns and cooldowns.is_running("purge", identity):
+        _, name = request.context.regions.split(queue.name)
+        message = f"Only one PurgeQueue operation on {name} is allowed every {COOLDOWN_S} seconds."
+        raise AwsError("PurgeQueueInProgress", message)
     if queue.subscription:
         await request.broker.subscriptions.seek(*queue.source, True, -1, "end", None).wait()
     else:
         if queue.fifo:
             await request.broker.queues.forget_dedup_ids(queue.name)
         await request.broker.queues.purge(queue.name, True, None, queue.id).wait()
+    if cooldowns:
+        cooldowns.start("purge", identity)
     return {}
 
 
 async def _delete(request: Request, params: QueueParams) -> Result:
-    broker, name = request.broker, queue_name(params.queue_url)
+    broker, name = request.broker, request.queue_name(params.queue_url)
     queue = await through_failover(request, lambda: find_any(broker, name, current=True))
     check_can_receive(queue)
     with suppress(NotFound):  # an earlier attempt, or another request, deleted it
@@ -210,6 +225,8 @@ async def _delete(request: Request, params: QueueParams) -> Result:
             await through_failover(request, lambda: broker.subscriptions.unsubscribe(*queue.source, True).wait())
         else:
             await through_failover(request, lambda: broker.admin.delete(name, queue.id).wait())
+    if request.context.cooldowns:
+        request.context.cooldowns.start("delete", name)
     return {}
 
 

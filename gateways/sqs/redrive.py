@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from gateways.sqs.addresses import arn_resource, queue_name
+from gateways.sqs.addresses import arn_resource
 from gateways.sqs.errors import SQS, AwsError, invalid_parameter
 from gateways.sqs.failover import retrying, through_failover
 from gateways.sqs.message import MESSAGE_ID
@@ -52,7 +52,7 @@ class _Handle(msgspec.Struct, rename="camel"):
 
 
 async def list_sources(request: Request, params: ListSources) -> Result:
-    name = queue_name(params.queue_url)
+    name = request.queue_name(params.queue_url)
     await find_queue(request.broker, name, current=True)
     sources = [each.name for each in list_queues(request.broker) if each.settings.dead_letter == name]
     sources = [each for each in sources if each > params.next_token]

@@ -25,9 +25,9 @@ class _Policy(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
     dead_letter_target_arn: str
     max_receive_count: Annotated[int, msgspec.Meta(ge=1, le=1_000)]
 
-    def settings(self, source: str) -> dict[str, Any]:
+    def settings(self, request: Request, source: str) -> dict[str, Any]:
         """A queue may be its own dead-letter queue, and then keeps its messages."""
-        target = arn_resource(self.dead_letter_target_arn, SQS)
+        target = request.resource(self.dead_letter_target_arn, SQS)
         return _NONE if target == source else {"dead_letter": target, "max_deliveries": self.max_receive_count}
 
 
@@ -50,9 +50,9 @@ async def redrive_settings(request: Request, name: str, text: str) -> dict[str, 
         raise invalid("Dead letter target does not exist")
     if name.endswith(FIFO_SUFFIX) != target.fifo:
         raise invalid("Dead-letter queue must be same type of queue as the source")
-    if not _allows(target, name):
+    if not _allows(request, target, name):
         raise invalid(f"The RedriveAllowPolicy of {target.name} does not allow {name} to use it")
-    return policy.settings(name)
+    return policy.settings(request, name)
 
 
 def redrive_policy(request: Request, queue: SqsQueue) -> str | None:
@@ -60,7 +60,10 @@ def redrive_policy(request: Request, queue: SqsQueue) -> str | None:
     target, count = queue.settings.dead_letter, queue.settings.max_deliveries
     if text := queue.attribute(REDRIVE_POLICY):
         with suppress(AwsError):
-            if _parse_policy(text).settings(queue.name) == {"dead_letter": target, "max_deliveries": count}:
+            if _parse_policy(text).settings(request, queue.name) == {
+                "dead_letter": target,
+                "max_deliveries": count,
+            }:
                 return text
     return msgspec.json.encode(_Policy(request.arn(SQS, target), count)).decode() if target and count else None
 
@@ -71,17 +74,17 @@ def canonical_policy(name: str, text: str) -> str:
 
 
 async def queue_of_arn(request: Request, arn: str) -> SqsQueue | None:
-    name = arn_resource(arn, SQS)
+    name = request.resource(arn, SQS)
     await request.broker.topology.refresh().wait()
     return lookup(request.broker, name) if name else None
 
 
-def _allows(target: SqsQueue, source: str) -> bool:
+def _allows(request: Request, target: SqsQueue, source: str) -> bool:
     text = target.attribute(ALLOW_POLICY)
     if not text:
         return True
     policy = _parse_allow_policy(text)
-    listed = [arn_resource(arn, SQS) for arn in policy.source_queue_arns]
+    listed = [request.resource(arn, SQS) for arn in policy.source_queue_arns]
     return policy.redrive_permission == "allowAll" or source in listed
 
 

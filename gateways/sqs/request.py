@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
@@ -14,9 +14,11 @@ import structlog
 from cluster.auth.principal import Principal
 from gateways.common.counters import ListenerCounters
 from gateways.common.http.messages import HttpRequest
-from gateways.sqs.addresses import ACCOUNT, DEFAULT_REGION
+from gateways.sqs.addresses import ACCOUNT, arn_region, arn_resource, queue_name, url_region
+from gateways.sqs.cooldowns import Cooldowns
 from gateways.sqs.errors import SQS, AwsError, translate
 from gateways.sqs.metrics import Counters
+from gateways.sqs.regions import Regions
 from node.broker import Broker, BrokerSession
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise
@@ -54,6 +56,8 @@ class Context:
     address: str = ""
     """The listener's HOST:PORT, for requests without a Host header."""
     metrics: Counters = field(default_factory=Counters)
+    regions: Regions = field(default_factory=Regions)
+    cooldowns: Cooldowns | None = None
     _states: dict[object, Any] = field(default_factory=dict)
 
     def state(self, kind: Callable[[Context], S]) -> S:
@@ -88,7 +92,7 @@ class Request:
     def region(self) -> str:
         """The region that the client signed the request for."""
         match = _CREDENTIAL_REGION.search(self.http.headers.get(b"authorization") or self.http.target)
-        return match[1].decode() if match else DEFAULT_REGION
+        return match[1].decode() if match else self.context.regions.default
 
     @property
     def endpoint(self) -> str:
@@ -104,11 +108,39 @@ class Request:
         header = self.http.headers.get(b"x-amzn-trace-id")
         return header.decode() if header and len(header) <= TRACE_HEADER_BYTES_MAX and header.isascii() else ""
 
-    def queue_url(self, name: str) -> str:
-        return f"{self.endpoint}/{ACCOUNT}/{quote(name, safe='')}"
+    @property
+    def wants_json(self) -> bool:
+        """Whether a Query request asks for JSON alone. HTTP libraries list it among other types by default."""
+        return self.http.headers.get(b"accept") == b"application/json"
 
-    def arn(self, service: str, resource: str) -> str:
-        return f"arn:aws:{service}:{self.region}:{ACCOUNT}:{resource}"
+    def stored_name(self, name: str) -> str:
+        """Return the stored name of a queue or topic in the client's region."""
+        return self.context.regions.stored(self.region, name)
+
+    def local_names(self, stored: Iterable[str]) -> list[str]:
+        """Keep the stored names that belong to the client's region."""
+        regions, region = self.context.regions, self.region
+        return [name for name in stored if regions.are_same(regions.split(name)[0], region)]
+
+    def queue_name(self, url: str) -> str:
+        """Return the stored name for a queue URL. Raises AwsError."""
+        name, regions = queue_name(url), self.context.regions
+        return regions.stored(url_region(url) or self.region, name) if regions.home else name
+
+    def resource(self, arn: str, service: str) -> str | None:
+        """Return the stored name for an ARN of `service`, or None if `arn` is not one."""
+        name = arn_resource(arn, service)
+        return name and self.context.regions.stored(arn_region(arn), name)
+
+    def queue_url(self, stored: str) -> str:
+        """The path has two parts and ends with the client's name, because tools parse it."""
+        region, name = self.context.regions.split(stored)
+        owner = ACCOUNT if name == stored else f"{region}.{ACCOUNT}"
+        return f"{self.endpoint}/{owner}/{quote(name, safe='')}"
+
+    def arn(self, service: str, stored: str) -> str:
+        region, name = self.context.regions.split(stored)
+        return f"arn:aws:{service}:{region or self.region}:{ACCOUNT}:{name}"
 
     def error(self, error: Exception) -> AwsError:
         """Return the client's view of an error. Logs an unexpected exception."""

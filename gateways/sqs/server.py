@@ -9,9 +9,11 @@ from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
 from gateways.common.http.server import HttpListener
 from gateways.common.limits import ListenerLimits
 from gateways.sqs import metrics
+from gateways.sqs.cooldowns import Cooldowns
 from gateways.sqs.dispatch import Dispatcher
 from gateways.sqs.errors import AwsError
 from gateways.sqs.handlers import HANDLERS
+from gateways.sqs.regions import Regions
 from gateways.sqs.request import TARGET_HEADER, Context
 from node.broker import Broker
 from node.monitoring.prometheus import Page
@@ -26,10 +28,21 @@ class SqsGateway(HttpListener):
     """Room for 1 MiB of messages, of which JSON may escape each byte as six."""
 
     def __init__(
-        self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits, *, tls: bool
+        self,
+        env: Environment,
+        broker: Broker,
+        host: str,
+        port: int,
+        limits: ListenerLimits,
+        *,
+        tls: bool,
+        home_region: str = "",
+        cooldowns: bool = False,
     ) -> None:
         super().__init__(env, host, port, limits)
         self._context = Context(env, broker, self.counters, "https" if tls else "http")
+        self._context.regions = Regions(home_region)
+        self._context.cooldowns = Cooldowns(env) if cooldowns else None
         self._dispatcher = Dispatcher(self._context, HANDLERS)
         self.hosts: frozenset[str] = frozenset()
         """The domain names by which browsers may reach the listener while authentication is off."""

@@ -8,12 +8,10 @@ from typing import Any
 
 from gateways.common.http.messages import HttpResponse
 from gateways.sqs.errors import SNS, SQS, AwsError
-from gateways.sqs.query_protocol import entry_names, item_name
+from gateways.sqs.query_protocol import MAPS, entry_names, item_name
 from gateways.sqs.request import Result
 
 _NAMESPACES = {SQS: "http://queue.amazonaws.com/doc/2012-11-05/", SNS: "http://sns.amazonaws.com/doc/2010-03-31/"}
-_MAPS = frozenset(("Attributes", "MessageAttributes", "Tags"))
-"""The fields whose dict is a map. Any other dict is a structure."""
 _NOT_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
@@ -44,7 +42,7 @@ def _response(status: int, service: str, root: str, content: str, request_id: st
 def _structure(service: str, action: str, fields: Result) -> str:
     parts = []
     for name, value in fields.items():
-        if isinstance(value, dict) and name in _MAPS:
+        if isinstance(value, dict) and name in MAPS:
             items, wrapper = (
                 [dict(zip(entry_names(service, name), pair, strict=True)) for pair in value.items()],
                 "entry",

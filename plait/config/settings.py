@@ -131,6 +131,21 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"shape": "HOST:PORT", "default": "off"},
         ),
     ] = ""
+    sqs_region: Annotated[
+        str,
+        Meta(
+            pattern="^[a-z0-9-]{0,32}$",
+            description="Keep AWS regions apart; queues and topics outside this one are named REGION/NAME",
+            extra={"shape": "REGION", "default": "all regions share them"},
+        ),
+    ] = ""
+    sqs_cooldowns: Annotated[
+        bool,
+        Meta(
+            description="Like AWS, refuse to recreate an SQS queue, or to purge it again, for 60 seconds",
+            extra={"shape": ""},
+        ),
+    ] = False
     redis: Annotated[
         str,
         Meta(

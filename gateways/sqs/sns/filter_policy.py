@@ -209,6 +209,7 @@ def _text_test(name: str, operand: Any) -> Test:
     if name not in TEXT_TESTS:
         raise PolicyInvalid(f"Unrecognized match type {name:.100}")
     if not isinstance(operand, str):
+        name = "prefix" if name == "cidr" else name  # AWS's wording
         raise PolicyInvalid(f"{name} match pattern must be a string")
     test = TEXT_TESTS[name](operand)
     return lambda value: isinstance(value, str) and test(value)

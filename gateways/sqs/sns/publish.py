@@ -97,7 +97,7 @@ async def publish_batch(request: Request, params: PublishBatch) -> Result:
 
 
 async def _topic(request: Request, arn: str) -> Topic:
-    name, fanouts = topic_name(arn), request.broker.fanouts
+    name, fanouts = topic_name(request, arn), request.broker.fanouts
     try:
         attributes = fanouts.attributes(name)
     except NotFound:  # this node may not have heard of it yet

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from gateways.sqs.addresses import arn_resource
+from gateways.sqs.addresses import arn_region
 from gateways.sqs.errors import SNS, AwsError
 from gateways.sqs.message import format_id
 from gateways.sqs.request import Params, Request, Result
@@ -32,15 +32,18 @@ def no_such_topic() -> AwsError:
     return AwsError("NotFound", "Topic does not exist")
 
 
-def topic_name(arn: str) -> str:
-    return resource_of("TopicArn", arn)
+def topic_name(request: Request, arn: str) -> str:
+    name, regions = resource_of(request, "TopicArn", arn), request.context.regions
+    if regions.home and not regions.are_same(arn_region(arn), request.region):
+        raise invalid("TopicArn")
+    return name
 
 
-def resource_of(parameter: str, arn: str) -> str:
-    """Return what follows the account in an SNS ARN. Raises AwsError."""
+def resource_of(request: Request, parameter: str, arn: str) -> str:
+    """Return the stored name for an SNS ARN. Raises AwsError."""
     if (count := arn.count(":") + 1) < 6:
         raise invalid(f"{parameter} Reason: An ARN must have at least 6 elements, not {count}")
-    resource = arn_resource(arn, SNS)
+    resource = request.resource(arn, SNS)
     if resource is None:
         raise invalid(f"{parameter} Reason: {arn:.300} is not of the form arn:aws:sns:REGION:ACCOUNT:NAME")
     return resource
@@ -48,7 +51,7 @@ def resource_of(parameter: str, arn: str) -> str:
 
 async def find_topic(request: Request, arn: str) -> tuple[str, Mapping[str, str]]:
     """Return a topic's name and current attributes."""
-    name = topic_name(arn)
+    name = topic_name(request, arn)
     await request.broker.topology.refresh().wait()
     try:
         return name, request.broker.fanouts.attributes(name)

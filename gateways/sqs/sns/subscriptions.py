@@ -8,7 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from cluster.model.names import check_queue_name
-from gateways.sqs.addresses import ACCOUNT, arn_resource
+from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.failover import retrying
 from gateways.sqs.queue import FIFO_SUFFIX
@@ -75,7 +75,7 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
         raise invalid(f"Protocol Reason: {params.protocol} is not supported; subscribe a queue with sqs")
     if params.protocol != SQS:
         raise invalid(f"Amazon SNS does not support this protocol string: {params.protocol:.100}")
-    queue = arn_resource(params.endpoint, SQS)
+    queue = request.resource(params.endpoint, SQS)
     if queue is None:
         raise invalid("SQS endpoint ARN")
     if request.broker.topology.topic(queue) is None:
@@ -89,7 +89,7 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
         ENDPOINT: None if params.endpoint == request.arn(SQS, queue) else params.endpoint,
         "SubscriptionPrincipal": f"arn:aws:iam::{ACCOUNT}:user/{request.principal.user or 'anonymous'}",
         **given,
-        **_dead_letter(topic, queue, given),
+        **_dead_letter(request, topic, queue, given),
     }
     try:
         await request.broker.fanouts.configure(topic, attributes, queue=queue, create=True).wait()
@@ -109,7 +109,7 @@ async def unsubscribe(request: Request, params: SubscriptionParams) -> Result:
 
 async def list_subscriptions(request: Request, params: ListSubscriptions) -> Result:
     await request.broker.topology.refresh().wait()
-    return _listing(request, request.broker.fanouts.names(["read"]), params.next_token)
+    return _listing(request, request.local_names(request.broker.fanouts.names(["read"])), params.next_token)
 
 
 async def list_subscriptions_by_topic(request: Request, params: ListSubscriptionsByTopic) -> Result:
@@ -129,7 +129,7 @@ async def get_subscription_attributes(request: Request, params: SubscriptionPara
 async def set_subscription_attributes(request: Request, params: SetSubscriptionAttributes) -> Result:
     topic, queue, stored = await _find(request, params)
     changes = _checked({params.attribute_name: params.attribute_value}, stored)
-    changes |= _dead_letter(topic, queue, changes)
+    changes |= _dead_letter(request, topic, queue, changes)
     await request.broker.fanouts.configure(topic, changes, queue=queue).wait()
     return {}
 
@@ -160,14 +160,16 @@ def _checked(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, 
     return changes
 
 
-def _dead_letter(topic: str, subscriber: str, changes: Mapping[str, str | None]) -> dict[str, str | None]:
+def _dead_letter(
+    request: Request, topic: str, subscriber: str, changes: Mapping[str, str | None]
+) -> dict[str, str | None]:
     """Check a RedrivePolicy among `changes`, and return the attribute that names its queue."""
     if REDRIVE not in changes:
         return {}
     document = json_object(changes[REDRIVE] or "")
     if not document:
         return {DEAD_LETTER: None}
-    queue = arn_resource(str(document.get("deadLetterTargetArn")), SQS)
+    queue = request.resource(str(document.get("deadLetterTargetArn")), SQS)
     if queue is None:
         raise invalid(f"{REDRIVE}: deadLetterTargetArn is an invalid arn")
     if subscriber.endswith(FIFO_SUFFIX) and not queue.endswith(FIFO_SUFFIX):
@@ -181,7 +183,7 @@ async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, st
     """Return a subscription's topic, queue and stored attributes."""
     if params.subscription_arn is None:
         raise invalid("SubscriptionArn Reason: no value for required parameter")
-    topic, _, wanted = resource_of("SubscriptionArn", params.subscription_arn).rpartition(":")
+    topic, _, wanted = resource_of(request, "SubscriptionArn", params.subscription_arn).rpartition(":")
     if not topic:
         raise invalid("SubscriptionId")
     await request.broker.topology.refresh().wait()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Any
 
 import msgspec
 
@@ -10,6 +11,7 @@ from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SNS, AwsError
 from gateways.sqs.failover import retrying
 from gateways.sqs.queue import FIFO_SUFFIX
+from gateways.sqs.queue_policy import allow_statement, split_statements
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.resources import (
     TopicParams,
@@ -69,10 +71,21 @@ class SetTopicAttributes(TopicParams):
     attribute_value: str = ""
 
 
+class RemovePermission(TopicParams):
+    label: str
+
+
+class AddPermission(TopicParams):
+    label: str
+    accounts: list[str] = msgspec.field(default_factory=list, name="AWSAccountId")
+    action_name: list[str] = msgspec.field(default_factory=list)
+
+
 async def create_topic(request: Request, params: CreateTopic) -> Result:
-    name, given = params.name, dict(params.attributes)
+    name, given = request.stored_name(params.name), dict(params.attributes)
+    request.context.regions.note_create(request.region)
     is_fifo = boolean("FifoTopic", given.pop("FifoTopic", "false")) == "true"
-    if not NAME.fullmatch(name) or is_fifo != name.endswith(FIFO_SUFFIX):
+    if not NAME.fullmatch(params.name) or is_fifo != name.endswith(FIFO_SUFFIX):
         raise invalid("Topic Name")
     if params.data_protection_policy:
         raise invalid("DataProtectionPolicy Reason: data protection policies are not supported")
@@ -92,7 +105,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
 
 
 async def delete_topic(request: Request, params: TopicParams) -> Result:
-    name = topic_name(params.topic_arn)
+    name = topic_name(request, params.topic_arn)
     await request.broker.topology.refresh().wait()
     try:
         request.broker.fanouts.attributes(name)
@@ -104,7 +117,7 @@ async def delete_topic(request: Request, params: TopicParams) -> Result:
 
 async def list_topics(request: Request, params: ListTopics) -> Result:
     await request.broker.topology.refresh().wait()
-    names, more = page(request.broker.fanouts.names(), params.next_token)
+    names, more = page(request.local_names(request.broker.fanouts.names()), params.next_token)
     return {"Topics": [{"TopicArn": request.arn(SNS, name)} for name in names], **more}
 
 
@@ -117,6 +130,35 @@ async def set_topic_attributes(request: Request, params: SetTopicAttributes) -> 
     name, _ = await find_topic(request, params.topic_arn)
     value = _checked(name, params.attribute_name, params.attribute_value)
     await request.broker.fanouts.configure(name, {params.attribute_name: value}).wait()
+    return {}
+
+
+async def add_permission(request: Request, params: AddPermission) -> Result:
+    name, _ = await find_topic(request, params.topic_arn)
+    if not (params.accounts and params.action_name):
+        raise invalid("AWSAccountId and ActionName must each have a value")
+    if not set(params.action_name) <= {*OWNER_ACTIONS, "Receive"}:
+        raise invalid("Policy statement action out of service scope!")
+    statement = allow_statement(params.label, params.accounts, SNS, params.action_name, request.arn(SNS, name))
+    document, labelled, others = _split_policy(request, name, params.label)
+    if labelled not in ([], [statement]):  # a retry succeeds
+        raise invalid("Statement already exists")
+    return await _set_policy(request, name, document | {"Statement": [*others, statement]})
+
+
+async def remove_permission(request: Request, params: RemovePermission) -> Result:
+    name, _ = await find_topic(request, params.topic_arn)
+    document, _, others = _split_policy(request, name, params.label)
+    return await _set_policy(request, name, document | {"Statement": others})
+
+
+def _split_policy(request: Request, name: str, label: str) -> tuple[dict[str, Any], list[Any], list[Any]]:
+    document = json_object(_attributes(request, name)["Policy"]) or {}
+    return document, *split_statements(document, label)
+
+
+async def _set_policy(request: Request, name: str, document: dict[str, Any]) -> Result:
+    await request.broker.fanouts.configure(name, {"Policy": msgspec.json.encode(document).decode()}).wait()
     return {}
 
 
@@ -179,6 +221,8 @@ def _default_policy(arn: str) -> str:
 
 
 HANDLERS: Handlers = {
+    "AddPermission": retrying(add_permission),
+    "RemovePermission": retrying(remove_permission),
     "CreateTopic": retrying(create_topic),
     "DeleteTopic": retrying(delete_topic),
     "ListTopics": retrying(list_topics),

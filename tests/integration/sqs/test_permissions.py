@@ -27,7 +27,8 @@ SNS_ALLOWED_BY = {
     ("write",): "Publish PublishBatch",
     ("read",): "ListSubscriptionsByTopic GetSubscriptionAttributes",
     (): "Subscribe SetSubscriptionAttributes Unsubscribe",
-    ("configure",): "CreateTopic SetTopicAttributes TagResource UntagResource DeleteTopic",
+    ("configure",): "CreateTopic SetTopicAttributes TagResource UntagResource AddPermission RemovePermission "
+    "DeleteTopic",
 }
 FILTERED = {"sqs": {"ListQueues"}, "sns": {"ListTopics", "ListSubscriptions"}}
 
@@ -108,6 +109,7 @@ def test_every_sns_action_is_guarded(clients):
     subscription = sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue)["SubscriptionArn"]
     values = {"Name": "secret-topic", "TopicArn": topic, "ResourceArn": topic, "SubscriptionArn": subscription}
     values |= {"Protocol": "sqs", "Endpoint": queue, "Message": "m", "TagKeys": ["a"]}
+    values |= {"Label": "label", "AWSAccountId": ["123456789012"], "ActionName": ["Publish"]}
     overrides = {
         "PublishBatch": {"PublishBatchRequestEntries": [{"Id": "1", "Message": "m"}]},
         "SetTopicAttributes": {"AttributeName": "DisplayName", "AttributeValue": "name"},

@@ -1,6 +1,7 @@
 """HTTP and the JSON and Query protocols on a real broker."""
 
 import hashlib
+import json
 import re
 import signal
 from contextlib import closing
@@ -125,3 +126,23 @@ def test_unsigned_requests_from_web_pages_are_refused(connection, sqs, name, hea
 def test_get_needs_a_host_that_cannot_be_rebound(connection, host, status):
     connection.request("GET", "/?Action=ListQueues", headers={"Host": host})
     assert connection.getresponse().status == status
+
+
+def test_query_response_is_json_if_the_client_accepts_only_that(connection, sqs, name):
+    def call(action, accept="application/json", **form):
+        connection.request("GET", "/?" + urlencode({"Action": action, **form}), headers={"Accept": accept})
+        return connection.getresponse().read()
+
+    def result(action, **form):
+        return json.loads(call(action, **form))[f"{action}Response"][f"{action}Result"]
+
+    url = result("CreateQueue", QueueName=name)["QueueUrl"]
+    assert result("ListQueues", QueueNamePrefix=name) == {"queueUrls": [url]}
+    assert result("ReceiveMessage", QueueUrl=url) == {"messages": None}
+    sqs.send_message(QueueUrl=url, MessageBody='"a\r&quot;')
+    (message,) = result("ReceiveMessage", QueueUrl=url, AttributeName="ApproximateReceiveCount")["messages"]
+    assert message["Body"] == '"a\r&quot;'
+    assert message["Attributes"] == [{"Name": "ApproximateReceiveCount", "Value": "1"}]
+    assert result("CreateTopic", Name=name)["TopicArn"].endswith(name)
+    assert json.loads(call("GetQueueUrl", QueueName="missing"))["Error"]["Code"].endswith("NonExistentQueue")
+    assert call("ListQueues", "application/json, text/plain, */*").startswith(b"<?xml")

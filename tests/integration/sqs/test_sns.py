@@ -328,3 +328,19 @@ def test_subscriptions_and_messages_survive_a_leader_kill(cluster, name):
         sns.publish(TopicArn=topic, Message="filtered")
         sns.publish(TopicArn=topic, Message="after", MessageAttributes={"a": text("1")})
         assert set(bodies(sqs, url)) == {"before", "after"}
+
+
+def test_permissions_edit_the_stored_policy(sns, name):
+    topic = sns.create_topic(Name=name)["TopicArn"]
+
+    def statements():
+        return json.loads(sns.get_topic_attributes(TopicArn=topic)["Attributes"]["Policy"])["Statement"]
+
+    default, grant = statements(), {"TopicArn": topic, "Label": "shop", "AWSAccountId": ["111122223333"]}
+    for _ in range(2):
+        sns.add_permission(**grant, ActionName=["Publish"])
+    assert [(each["Sid"], each["Action"]) for each in statements()[1:]] == [("shop", "SNS:Publish")]
+    assert code(sns.add_permission, **grant, ActionName=["Subscribe"]) == "InvalidParameter"
+    assert code(sns.add_permission, **grant | {"Label": "new"}, ActionName=["Fly"]) == "InvalidParameter"
+    sns.remove_permission(TopicArn=topic, Label="shop")
+    assert statements() == default
