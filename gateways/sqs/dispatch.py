@@ -69,9 +69,8 @@ class Dispatcher:
         if is_json:
             response = json_protocol.encode_error(error, self._context.new_id())
         else:
-            response = (query_json if wants_json else xml_responses).encode_error(
-                service, error, self._context.new_id()
-            )
+            encoding = query_json if wants_json and error.shape != "UnknownOperationException" else xml_responses
+            response = encoding.encode_error(service, error, self._context.new_id())
         # After a signature error, the SDKs correct their clock from this header.
         date = formatdate(self._context.env.clock.wall_ms() // 1000, usegmt=True)
         response.headers += f"Date: {date}\r\n".encode()

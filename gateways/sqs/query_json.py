@@ -13,10 +13,13 @@ from gateways.sqs.request import Result
 
 _LISTS = {"ReceiveMessage": ("Messages", "messages"), "ListQueues": ("QueueUrls", "queueUrls")}
 """AWS spells these fields differently here, and sends null for an empty one."""
+_NO_ATTRIBUTES = dict.fromkeys(("Attributes", "MD5OfMessageAttributes", "MessageAttributes"))
 
 
 def encode_result(service: str, action: str, result: Result, request_id: str) -> HttpResponse:
     fields = _with_entry_lists(result) if service == SQS else result
+    if "Messages" in fields:
+        fields["Messages"] = [_NO_ATTRIBUTES | message for message in fields["Messages"]]
     if action in _LISTS:
         name, spelling = _LISTS[action]
         fields[spelling] = fields.pop(name, None)

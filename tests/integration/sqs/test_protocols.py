@@ -143,6 +143,7 @@ def test_query_response_is_json_if_the_client_accepts_only_that(connection, sqs,
     (message,) = result("ReceiveMessage", QueueUrl=url, AttributeName="ApproximateReceiveCount")["messages"]
     assert message["Body"] == '"a\r&quot;'
     assert message["Attributes"] == [{"Name": "ApproximateReceiveCount", "Value": "1"}]
+    assert message["MessageAttributes"] is None
     assert result("CreateTopic", Name=name)["TopicArn"].endswith(name)
     assert json.loads(call("GetQueueUrl", QueueName="missing"))["Error"]["Code"].endswith("NonExistentQueue")
     assert call("ListQueues", "application/json, text/plain, */*").startswith(b"<?xml")
