@@ -8,25 +8,35 @@ therefore leave an entry unacknowledged, but never acknowledged without the entr
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Hashable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from types import CoroutineType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from gateways.redis.errors import RedisError
+from gateways.redis.metrics import Counters
 from gateways.redis.replies import Reply
-from gateways.redis.table import Lane
+from gateways.redis.table import Command, Lane
+from node.broker import Broker
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise
-
-if TYPE_CHECKING:
-    from gateways.redis.session import Context, Request
 
 STRICT_COMMANDS = 8
 """In a pipeline of up to this length, and at the end of any other, no command overtakes one on another key."""
 WINDOW = 128
 NODE_WINDOW = 1_024
 """Trailing commands in flight on a connection and on a node. Each may be a request to another node."""
+
+
+class Context(Protocol):
+    node: Broker
+    counters: Counters
+    trailing_commands: int
+
+
+class Request(Protocol):
+    args: list[bytes]
+    command: Command | None
 
 
 class _Trailing(NamedTuple):
@@ -38,7 +48,8 @@ class _Trailing(NamedTuple):
 class Overlap:
     """The commands that have started since none was running."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, error_reply: Callable[[Exception], Reply]) -> None:
+        self._error_reply = error_reply
         self._context = context
         self._lanes: set[Lane] = set()
         self._key: bytes | None = None
@@ -99,7 +110,7 @@ class Overlap:
         try:
             return request.command.handler(request)
         except Exception as error:  # `error_reply` logs a bug
-            return request.session.error_reply(error)
+            return self._error_reply(error)
 
     def _remember(self, reply: Promise[Reply]) -> None:
         while self._started and self._started[0].done:

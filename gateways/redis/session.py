@@ -124,7 +124,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unparsed: deque[bytes] = deque()
         self._unparsed_bytes = 0
         self._is_parsing = False
-        self._overlap = Overlap(context)
+        self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
         self.queued_unsent = 0

@@ -53,7 +53,7 @@ def exec_(request: Request) -> Reply:
 async def _run(session: Session) -> Reply:
     requests = session.executing
     replies = _Replies(session, len(requests))
-    overlap = Overlap(session.context)
+    overlap = Overlap(session.context, session.error_reply)
     for number in range(1, len(requests) + 1):
         request = requests.popleft()
         if replies.running and not overlap.admits(request, len(replies.running), len(requests)):
