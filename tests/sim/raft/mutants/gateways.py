@@ -13,7 +13,7 @@ MUTANTS = (
         "routed publish gives up during an outage",
         (),
         "A message that may be stored fails when the leader search ends, although its client would wait.",
-        (edit(Accumulator.handle, ("if any(copy.flow for copy in copies):", "if False:")),),
+        (edit(Accumulator._on_stall, ("not any(copy.flow for copy in copies)", "True")),),
         Layer.GATEWAYS,
         kinds=("outage",),
         workload="fanout",
