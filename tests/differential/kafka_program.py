@@ -94,12 +94,17 @@ class Program:
         self.admin, self.name, self.start_ms = admin, name, start_ms
         self.common = {"bootstrap.servers": address, "log_level": 0, "retry.backoff.ms": 20}
         self.producers: dict[str, Producer] = {}
+        self.refused: set[str] = set()
+        """The producers that had a record refused since they last began a transaction."""
+        self.replaced: list[Producer] = []
+        """Kept until the end, because librdkafka can crash if a producer is destroyed right after an abort."""
         self.offsets: dict[int, list[int]] = defaultdict(list)
         self.partitions = self.first_partitions = self.sent = 0
         self.configs: dict[str, str] = {}
 
     def close(self) -> None:
         self.producers.clear()
+        self.replaced.clear()
         outcome(result, self.admin.delete_topics([self.name]))
 
     def _rank(self, partition: int, offset: int) -> int:
@@ -172,6 +177,8 @@ class Program:
         def report(number, error, message):
             if error is None:
                 insort(self.offsets[message.partition()], message.offset())
+            else:
+                self.refused.add(kind)
             reports[number] = error.name() if error else (message.partition(), message.offset())
 
         for send in sends:
@@ -192,6 +199,7 @@ class Program:
         return [each if isinstance(each, str) else self._rank(*each) for _, each in sorted(reports.items())]
 
     def begin(self, kind: str) -> None:
+        self.refused.discard(kind)
         self._producer(kind).begin_transaction()
 
     def stage_offset(self, kind: str, partition: int, percent: int) -> None:
@@ -213,6 +221,8 @@ class Program:
             producer.abort_transaction(TIMEOUT_S)
             del self.producers[kind]  # on Kafka, its next transaction often fails
             return "aborted"
+        if kind in self.refused:  # likewise after an explicit abort, at a record that depends on timing
+            self.replaced.append(self.producers.pop(kind))
         return None
 
     # Consuming
