@@ -557,6 +557,8 @@ class Node:
         self._reassigner.on_leadership(group, leads)
         self._leader_balancer.on_leadership(group, leads)
         self._announcements.on_leadership(group, leads)
+        if leads and self.replicas.strings(group.group):
+            self.broker.strings.reconcile(None)
 
     def _on_catalogue_leadership(self) -> None:
         replica = self.metadata.replica
@@ -588,6 +590,7 @@ class Node:
     def _apply_catalogue_change(self, result: Result | None) -> None:
         self._catalogue_changed(result)
         self.broker.keys.reconcile(result)
+        self.broker.strings.reconcile(result)
         if result is not None and isinstance(result.command, KeyCommand):
             self.metadata.broadcast_commit()  # the node that forwarded the command waits for it
             return

@@ -14,6 +14,7 @@ from functools import partial
 import structlog
 import trio
 
+from cluster.catalogue.keys import STRINGS_TOPIC
 from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP, Catalogue, Result
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import (
@@ -28,10 +29,12 @@ from cluster.model.commands import (
     ResizeTopic,
     SetLiveness,
 )
+from cluster.model.key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import keeps_unmoved
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import CoordinatorRegistry
+from node.groups.command_replica import CommandReplica
 from node.groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
@@ -40,6 +43,7 @@ from node.partition.mailbox import NodesChanged, SubscriptionsChanged
 from node.partition.publish import Publish
 from node.records.delivery_options import OptionRun
 from node.rpc.base import post
+from node.strings.replica import StringReplica
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
 from replication.runtime.actor import Promise
@@ -91,6 +95,7 @@ class Replicas:
             groups,
             lambda group, leads: self._context.on_leadership(group, leads),
         )
+        self.string_replica: StringReplica | None = None
         self.on_closed: Sequence[Callable[[int], None]] = ()
         """Callbacks that receive the Raft group id of each partition of a deleted topic."""
         self._pending_changes: deque[Result | None] = deque()
@@ -115,6 +120,8 @@ class Replicas:
             for local in list(self._topics.values()):
                 await local.ready.wait()
             await self.coordinators.wait_ready()
+            if self.string_replica is not None:
+                await self.string_replica.settled.wait()
 
     def on_catalogue_change(self, result: Result | None) -> None:
         """Queue a catalogue change. None means that a snapshot has replaced the catalogue."""
@@ -142,7 +149,7 @@ class Replicas:
             return
         value = result.value
         match result.command:
-            case CreateTopic() | ResizeTopic() | ChangeTopic() if isinstance(value, Topic):
+            case CreateTopic() | ResizeTopic() | ChangeTopic() | MoveStrings() if isinstance(value, Topic):
                 self._broadcast_commit()
                 await self._open(value)
             case Reassign(group) | CompleteReassignment(group):
@@ -200,26 +207,34 @@ class Replicas:
         """Return this node's replica of a coordinator partition, if any."""
         return self.coordinators.get(group_id)
 
+    def strings(self, group_id: int) -> StringReplica | None:
+        replica = self.string_replica
+        return replica if replica is not None and replica.group and replica.group.group == group_id else None
+
+    def _command_replica(self, group_id: int) -> CommandReplica | None:
+        coordinator = self.coordinators.get(group_id)
+        return coordinator.replica if coordinator is not None else self.strings(group_id)
+
     @property
     def closed_counters(self) -> TrafficCounters:
         """The accumulated traffic counters of closed partitions."""
         return self._context.closed_traffic
 
     def group(self, group_id: int) -> Group | None:
-        """Return the Raft group of a local partition or coordinator replica, if any."""
+        """Return the Raft group of a local replica, if any."""
         partition = self._by_group.get(group_id)
         if partition is not None:
             return partition.group
-        coordinator = self.coordinators.get(group_id)
-        return coordinator.group if coordinator is not None else None
+        replica = self._command_replica(group_id)
+        return replica.group if replica is not None else None
 
     def leads(self, group_id: int) -> bool:
         """Return whether this node leads the group and is ready to serve."""
         partition = self._by_group.get(group_id)
         if partition is not None:
             return partition.failure is None
-        coordinator = self.coordinators.get(group_id)
-        return coordinator is not None and coordinator.replica.ready
+        replica = self._command_replica(group_id)
+        return replica is not None and replica.ready
 
     def store(self, group_id: int, publish: Publish) -> None:
         """Validate a batch and post it to the local partition, preserving each client's publish order."""
@@ -280,6 +295,9 @@ class Replicas:
         if topic.name == COORDINATOR_TOPIC:
             await self.coordinators.reconcile(topic, self._drop_removed)
             return
+        if topic.name == STRINGS_TOPIC:
+            await self._reconcile_strings(topic.groups[0])
+            return
         local = self._topics.get(topic.topic_id)
         if local is None:
             local = self._topics[topic.topic_id] = _LocalTopic(topic, {}, {}, trio.Event())
@@ -336,6 +354,28 @@ class Replicas:
         eager = assignment.preferred == self._groups.node_id
         members = initial_membership(assignment, replica)
         await self._groups.open(group_id, replica.replica, partition, members, eager=eager)
+
+    async def _reconcile_strings(self, group_id: int) -> None:
+        assignment, context, previous = self._catalogue.assignment(group_id), self._context, self.string_replica
+        replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
+        if previous and previous.group and (replica is None or replica.replica != previous.group.replica):
+            self.string_replica = None
+            previous.close()
+            self._groups.unregister(group_id)
+            self._drop_removed(group_id)
+        if assignment is None or replica is None or self.string_replica is not None:
+            return
+
+        def on_role_change() -> None:
+            if opened.group is not None:
+                context.on_leadership(opened.group, opened.ready)
+
+        log, refusal = self._groups.log_of(group_id, replica.replica), context.leader_hints.refusal
+        opened = StringReplica(context.host, context.tasks, log, context.pressure, refusal, on_role_change)
+        self.string_replica, eager = opened, assignment.preferred == self._groups.node_id
+        await self._groups.open(
+            group_id, replica.replica, opened, initial_membership(assignment, replica), eager=eager
+        )
 
     def _is_removed(self, group_id: int, replica: int) -> bool:
         """Return whether the catalogue proves that a replica was removed, so its log can be deleted."""

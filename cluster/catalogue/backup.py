@@ -22,7 +22,6 @@ from cluster.model.backup_entries import (
     PermissionEntry,
     QueueEntry,
     SettingEntry,
-    StringEntry,
     SubscriptionEntry,
     TopicEntry,
     UserEntry,
@@ -46,11 +45,12 @@ from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
     """Capture the catalogue as it is now, and encode it lazily. An entry follows those that it refers to.
 
-    What belongs to a connection is left out: exclusive queues, their bindings and ephemeral subscriptions.
+    Strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
+    ephemeral subscriptions.
     """
     topics = [each for each in catalogue.topics() if not each.internal and not _is_exclusive(each)]
     names = {each.name for each in topics}
-    strings, deadlines = catalogue.keys.strings, catalogue.keys.deadlines
+    deadlines = catalogue.keys.deadlines
     subscriptions = [
         (topic.name, each)
         for topic in topics
@@ -63,7 +63,6 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
         map(_topic_entry, topics),
         (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
         list(_routing_entries(catalogue, names)),
-        [StringEntry(name, value, deadlines.get(name)) for name, value in strings.items()],
         [DeadlineEntry(name, deadline_ms) for name, deadline_ms in deadlines.items() if name in names],
     )
     return map(encode_entry, entries)

@@ -1,4 +1,4 @@
-"""The catalogue's table of small strings, and of the deadlines of strings and topics.
+"""The catalogue's table of the deadlines of topics, and of strings until they move to their own Raft group.
 
 Strings share their names with topics and queues. Creating a topic or queue replaces a string of the same name.
 """
@@ -13,8 +13,9 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from cluster.catalogue.topics import Topics
-from cluster.model.key_commands import ChangeKeys
-from plait.wire.errors import BadRequest, LimitReached, NotFound, OutcomeUnknown, WrongKind
+from cluster.model.key_commands import ChangeKeys, conditions_hold, new_deadline, stored_deadline
+from plait.wire.backup import STRINGS_TOPIC as STRINGS_TOPIC
+from plait.wire.errors import BadRequest, LimitReached, NotFound, OutcomeUnknown, StaleGeneration, WrongKind
 from plait.wire.names import ESCAPE
 
 VALUE_BYTES_MAX = 256 * 1_024
@@ -23,7 +24,6 @@ STRINGS_BYTES_MAX = 32 * 1_048_576
 OUTCOMES_BYTES_MAX = 4 * 1_048_576
 """Maximum size of the outcomes that are kept for repeated requests, with ENTRY_BYTES each."""
 ENTRY_BYTES = 256
-DEADLINE_MS_MAX = 2**63 - 1
 
 
 class KeyOutcome(NamedTuple):
@@ -59,6 +59,8 @@ class Keys:
             return False
         if position <= self._forgotten.get(node, []):
             raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
+        if not command.topic_id and self._topics.get(STRINGS_TOPIC):
+            raise StaleGeneration("the strings have left the catalogue; nothing was changed")
         names = list(dict.fromkeys(command.names))
         for name in names:
             self._check_kind(name, command.topic_id)
@@ -87,6 +89,10 @@ class Keys:
         self.deadlines.pop(name, None)
         if name in self.strings:
             self._strings_bytes -= _size_bytes(name, self.strings.pop(name))
+
+    def drop_strings(self) -> None:
+        for name in list(self.strings):
+            self.remove(name)
 
     def follow_namespace(self, namespace: str, is_registered: bool) -> None:
         """Rename the strings that a namespace's registration or deletion would hide.
@@ -131,30 +137,19 @@ class Keys:
         return inf if self.is_expired(name, now_ms) else self.deadlines.get(name, inf)
 
     def _new_deadline(self, command: ChangeKeys, name: str, now_ms: int) -> float:
-        current = self._deadline(name, now_ms)
-        start = {"never": inf, "keep": current, "at": 0, "after": now_ms, "extend": current}[command.deadline]
-        deadline = start + command.deadline_ms
-        return current if command.deadline == "extend" and deadline <= now_ms else deadline
+        return new_deadline(command.deadline, command.deadline_ms, self._deadline(name, now_ms), now_ms)
 
     def _matches(self, command: ChangeKeys, name: str, deadline: float, now_ms: int) -> bool:
         value, current = self._value(name, now_ms), self._deadline(name, now_ms)
         exists = not self.is_expired(name, now_ms) if command.topic_id else value is not None
-        holds = {
-            "absent": not exists,
-            "present": exists,
-            "equal": value == command.token,
-            "persistent": current == inf,
-            "volatile": current != inf,
-            "later": deadline > current,
-            "earlier": deadline < current,
-        }
-        return (exists or command.action == "set") and all(holds[each] for each in command.conditions)
+        holds = conditions_hold(command.conditions, exists, value == command.token, current, deadline)
+        return (exists or command.action == "set") and holds
 
     def _set_deadline(self, name: str, deadline: float) -> None:
-        if deadline == inf:
+        if (deadline_ms := stored_deadline(deadline)) is None:
             self.deadlines.pop(name, None)
         else:
-            self.deadlines[name] = max(0, min(int(deadline), DEADLINE_MS_MAX))
+            self.deadlines[name] = deadline_ms
 
     def _remember(self, request: tuple[int, ...], outcome: KeyOutcome) -> None:
         self._outcomes[request] = outcome

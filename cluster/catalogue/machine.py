@@ -14,7 +14,7 @@ import cbor2
 from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
-from cluster.catalogue.keys import Keys
+from cluster.catalogue.keys import STRINGS_TOPIC, Keys
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.account_commands import AccountCommand
@@ -44,7 +44,7 @@ from cluster.model.definition_commands import (
     DeleteVirtualHost,
 )
 from cluster.model.features import ACCOUNTING_FEATURE, ACTIVATION_FEATURE, FIRST_FEATURE, check_features
-from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand
+from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
@@ -269,6 +269,8 @@ class Catalogue:
             case ChangeKeys() | ExpireKeys():
                 self._change_keys(command)
                 return None
+            case MoveStrings():
+                return self._move_strings(command)
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
         self._define(command)
@@ -475,6 +477,19 @@ class Catalogue:
             return
         self._bump_version(now_ms)
         self.features_used = max(self.features_used, needed)
+
+    def _move_strings(self, command: MoveStrings) -> Topic:
+        check_features(feature_of(command), self.features)
+        topic = self._topics.get(STRINGS_TOPIC)
+        if topic is None:
+            settings = settings_from("topic", {"partitions": 1, "retention_ms": None})
+            return self._add(
+                "topic", STRINGS_TOPIC, settings, self._bump_version(command.log_time_ms), command.avoid
+            )
+        if command.is_done and self.keys.strings:
+            self._bump_version(command.log_time_ms)
+            self.keys.drop_strings()
+        return topic
 
     # Replicas
 

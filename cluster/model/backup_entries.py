@@ -97,6 +97,12 @@ class StringEntry(_Entry, tag="string"):
     deadline_ms: int | None
 
 
+class StringsEntry(_Entry, tag="strings"):
+    """Several strings in one request of a restore. Backups do not contain it."""
+
+    entries: list[StringEntry]
+
+
 class DeadlineEntry(_Entry, tag="deadline"):
     """When a topic expires as a Redis key."""
 
@@ -129,6 +135,7 @@ Entry = (
     | ExchangeEntry
     | BindingEntry
     | StringEntry
+    | StringsEntry
     | DeadlineEntry
     | OffsetsEntry
 )

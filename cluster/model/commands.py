@@ -20,8 +20,9 @@ from cluster.model.features import (
     DEFINITIONS_FEATURE,
     EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,
+    PARITY_FEATURE,
 )
-from cluster.model.key_commands import KEY_NUMBERS, KeyCommand
+from cluster.model.key_commands import KEY_NUMBERS, KeyCommand, MoveStrings
 from cluster.model.names import feature_of_name
 from cluster.model.subscription_commands import (
     SUBSCRIPTION_NUMBERS,
@@ -230,6 +231,7 @@ Command = (
     | ActivateFeatures
     | AccountCommand
     | KeyCommand
+    | MoveStrings
 )
 
 _NUMBERS: dict[type[Command], int] = {
@@ -281,6 +283,8 @@ def feature_of(command: Command) -> int:
 def _feature_of_kind(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
+    if isinstance(command, MoveStrings):
+        return PARITY_FEATURE
     if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):
         return ACCOUNTING_FEATURE
     if isinstance(command, ChangeTopic) and "max_age_ms" in command.settings:

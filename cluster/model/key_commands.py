@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
+
+DEADLINE_MS_MAX = 2**63 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,5 +43,42 @@ class ExpireKeys:
     log_time_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class MoveStrings:
+    """Create the strings' own Raft group, after which those in the catalogue no longer change."""
+
+    is_done: bool
+    """Whether that group has them all, so that the catalogue drops them."""
+    avoid: list[int] = field(hash=False)
+    """Nodes that are down. They get replicas only as a last resort."""
+    log_time_ms: int
+
+
 KeyCommand = ChangeKeys | ExpireKeys
-KEY_NUMBERS: dict[type[Any], int] = {ChangeKeys: 235, ExpireKeys: 236}
+KEY_NUMBERS: dict[type[Any], int] = {ChangeKeys: 235, ExpireKeys: 236, MoveStrings: 280}
+
+
+def new_deadline(kind: str, time_ms: int, current: float, now_ms: int) -> float:
+    """Evaluate `ChangeKeys.deadline`. Infinity stands for no deadline."""
+    deadline = {"never": inf, "keep": current, "at": 0, "after": now_ms, "extend": current}[kind] + time_ms
+    return current if kind == "extend" and deadline <= now_ms else deadline
+
+
+def stored_deadline(deadline: float) -> int | None:
+    return None if deadline == inf else max(0, min(int(deadline), DEADLINE_MS_MAX))
+
+
+def conditions_hold(conditions: list[str], exists: bool, is_equal: bool, current: float, new: float) -> bool:
+    """Evaluate `ChangeKeys.conditions`, given the current deadline and the new one."""
+    if not conditions:
+        return True
+    holds = {
+        "absent": not exists,
+        "present": exists,
+        "equal": is_equal,
+        "persistent": current == inf,
+        "volatile": current != inf,
+        "later": new > current,
+        "earlier": new < current,
+    }
+    return all(holds[each] for each in conditions)

@@ -1,16 +1,16 @@
-"""Handlers for a backup's definitions and offsets."""
+"""Handlers for a backup's definitions, offsets and strings."""
 
 from __future__ import annotations
 
 from gateways.native.session import Handler, Session
 from plait.wire import messages
-from plait.wire.backup import BackupDefinitions, BackupOffsets, RestoreEntry
+from plait.wire.backup import BackupDefinitions, BackupOffsets, BackupStrings, RestoreEntry
 
 
 def definitions(session: Session, request: BackupDefinitions, _: memoryview) -> None:
     session.reply_with(
         request.correlation,
-        session.broker.backup.definitions(),
+        session.broker.backup.definitions(request.with_strings),
         lambda found: messages.ok(request.correlation, found.unavailable, payload=[found.entries]),
     )
 
@@ -19,7 +19,15 @@ def offsets(session: Session, request: BackupOffsets, _: memoryview) -> None:
     session.reply_with(
         request.correlation,
         session.broker.backup.offsets(request.coordinator, request.after),
-        lambda page: messages.ok(request.correlation, page.coordinator, page.after, payload=[page.entries]),
+        lambda page: messages.ok(request.correlation, page.part, page.after, payload=[page.entries]),
+    )
+
+
+def strings(session: Session, request: BackupStrings, _: memoryview) -> None:
+    session.reply_with(
+        request.correlation,
+        session.broker.backup.strings(request.bucket, request.after),
+        lambda page: messages.ok(request.correlation, page.part, page.after, payload=[page.entries]),
     )
 
 
@@ -30,5 +38,6 @@ def restore(session: Session, request: RestoreEntry, entry: memoryview) -> None:
 HANDLERS: dict[int, Handler] = {
     BackupDefinitions.KIND: definitions,
     BackupOffsets.KIND: offsets,
+    BackupStrings.KIND: strings,
     RestoreEntry.KIND: restore,
 }

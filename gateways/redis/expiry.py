@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 
 from gateways.redis.arguments import integer
@@ -10,9 +9,11 @@ from gateways.redis.errors import RedisError, text
 from gateways.redis.keys import Keys, type_of
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
+from gateways.redis.string_queue import run_now, submit
 from gateways.redis.table import Command, Handlers, Lane
 from node.broker import ChangeKeys
-from plait.wire.errors import NotFound, WrongKind
+from node.broker.strings import Operation, Outcome
+from plait.wire.errors import NotFound
 
 CONDITIONS = {b"NX": "persistent", b"XX": "volatile", b"GT": "later", b"LT": "earlier"}
 MISSING, PERSISTENT = -2, -1
@@ -29,7 +30,7 @@ def expire_time_ms(request: Request, argument: bytes, deadline: str, unit_ms: in
     return time_ms
 
 
-async def expire(deadline: str, unit_ms: int, request: Request) -> Reply:
+def expire(deadline: str, unit_ms: int, request: Request) -> Reply:
     for option in request.args[3:]:
         if option.upper() not in CONDITIONS:
             raise RedisError(f"ERR Unsupported option {text(option)}")
@@ -40,34 +41,55 @@ async def expire(deadline: str, unit_ms: int, request: Request) -> Reply:
         raise RedisError("ERR GT and LT options at the same time are not compatible")
     time_ms = expire_time_ms(request, request.args[2], deadline, unit_ms)
     conditions = sorted(CONDITIONS[option] for option in options)
-    change = ChangeKeys("expire", [], deadline=deadline, deadline_ms=time_ms, conditions=conditions)
-    return await _change_deadline(request, change)
+    if _targets(deadline, unit_ms, request):
+        return _change_stream(request, deadline, time_ms, conditions)
+    return _change(request, deadline, time_ms, conditions)
 
 
-async def persist(request: Request) -> Reply:
-    return await _change_deadline(request, ChangeKeys("expire", [], conditions=["volatile"]))
+def persist(request: Request) -> Reply:
+    return _change(request, "never", 0, ["volatile"])
 
 
-async def ttl(deadline: str, unit_ms: int, request: Request) -> Reply:
-    keys = Keys(request.session)
-    await keys.refresh()
-    state = keys.peek(request.args[1])
-    if state is None or type_of(state) == "none":
-        return MISSING
-    time_ms = state.ttl_ms if deadline == "after" else state.deadline_ms
-    return PERSISTENT if time_ms is None else (time_ms + unit_ms // 2) // unit_ms
+def ttl(deadline: str, unit_ms: int, request: Request) -> Reply:
+    keys, key = Keys(request.session), request.args[1]
+
+    def rounded(time_ms: int | None) -> int:
+        return PERSISTENT if time_ms is None else (time_ms + unit_ms // 2) // unit_ms
+
+    def of_string(outcome: Outcome, now_ms: int) -> int:
+        if (value := outcome.values[0]) is None:
+            return MISSING
+        return rounded(value.deadline_ms and value.deadline_ms - (now_ms if deadline == "after" else 0))
+
+    async def of_topic() -> int:
+        state = keys.peek(key)
+        if state is None or type_of(state) == "none":
+            return MISSING
+        return rounded(state.ttl_ms if deadline == "after" else state.deadline_ms)
+
+    return submit(request, Operation("stat", [keys.name(key)]), of_string, of_topic)
 
 
-async def _change_deadline(request: Request, change: ChangeKeys) -> int:
+def _change(request: Request, deadline: str, time_ms: int, conditions: list[str]) -> Reply:
+    operation = Operation(
+        "expire", [Keys(request.session).name(request.args[1])], [], deadline, time_ms, conditions
+    )
+    of_topic = partial(_change_stream, request, deadline, time_ms, conditions)
+    return submit(request, operation, lambda outcome, _: outcome.matched, of_topic)
+
+
+async def _change_stream(request: Request, deadline: str, time_ms: int, conditions: list[str]) -> int:
     keys, key = Keys(request.session), request.args[1]
     await keys.refresh()
-    state = keys.peek(key)
-    if state is None or type_of(state) == "none":
+    names, state = [keys.name(key)], keys.peek(key)
+    if state is None:  # it was deleted meanwhile, and may have been replaced
+        return (await run_now(request, Operation("expire", names, [], deadline, time_ms, conditions))).matched
+    if type_of(state) == "none":
         return 0
-    change = replace(change, names=[keys.name(key)], topic_id=state.topic.topic_id if state.topic else 0)
+    change = ChangeKeys("expire", names, b"", deadline, time_ms, conditions, topic_id=state.topic.topic_id)
     try:
         return (await request.broker.keys.change(change).wait()).matched
-    except (NotFound, WrongKind):  # the key was deleted meanwhile
+    except NotFound:
         return 0
 
 
@@ -89,9 +111,9 @@ HANDLERS: Handlers = {
     "PEXPIRE": _expire_command("after", 1),
     "EXPIREAT": _expire_command("at", 1_000),
     "PEXPIREAT": _expire_command("at", 1),
-    "PERSIST": Command(persist, 2),
-    "TTL": Command(partial(ttl, "after", 1_000), 2),
-    "PTTL": Command(partial(ttl, "after", 1), 2),
-    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2),
-    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2),
+    "PERSIST": Command(persist, 2, Lane.STRINGS),
+    "TTL": Command(partial(ttl, "after", 1_000), 2, Lane.STRINGS),
+    "PTTL": Command(partial(ttl, "after", 1), 2, Lane.STRINGS),
+    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2, Lane.STRINGS),
+    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2, Lane.STRINGS),
 }

@@ -11,12 +11,12 @@ from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
 from node.broker import check_topic_name
+from node.broker.strings import NAME_BYTES_MAX
 from plait.wire.errors import NameInvalid
-from plait.wire.names import NAME_BYTES_MAX
 
 _ENCODED = re.compile(r"(.*)%db([0-9]{1,2})", re.DOTALL)
 _ESCAPED = re.compile(r"[%\x00-\x1f\udc80-\udcff]|(?<=^plait)\.")
-_KEY_BYTES_READ = 2 * NAME_BYTES_MAX
+_KEY_BYTES_READ = NAME_BYTES_MAX + 1
 """A longer key is cut to this size, at which its name is still too long to exist."""
 
 

@@ -1,4 +1,4 @@
-"""Resolves a client's keys to strings and streams. A stream is a topic with one partition."""
+"""Resolves a client's keys to names and streams. A stream is a topic with one partition."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from gateways.redis.key_names import name_of
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
 from node.broker.streams import CREATED_BY_REDIS
+from node.broker.strings import Operation
 from plait.wire.errors import NotFound
 
 T = TypeVar("T")
@@ -25,18 +26,21 @@ class Keys:
     def name(self, key: bytes) -> str:
         return name_of(self._session.database, key)
 
+    def names(self, keys: Sequence[bytes]) -> list[str]:
+        return [name_of(self._session.database, key) for key in keys]
+
     def peek(self, key: bytes) -> KeyState | None:
-        """Look up a key on this node, which may be behind unless `refresh` came first."""
+        """Look up a key's topic or queue on this node, which may be behind unless `refresh` came first."""
         return self._session.broker.keys.peek(self.name(key))
 
     async def refresh(self) -> None:
-        await self._session.broker.keys.refresh().wait()
+        await self._session.broker.keys.refresh()
 
     def cached(self, key: bytes) -> TopicView | None:
         """Return the key's stream if this node knows one."""
         name = self.name(key)
         state = self._session.broker.keys.peek(name)
-        if state is None or state.topic is None or type_of(state) != "stream":
+        if state is None or type_of(state) != "stream":
             return None
         topic = state.topic
         return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms)
@@ -46,6 +50,10 @@ class Keys:
         if (stream := self.cached(key)) is not None:
             return stream
         await self.refresh()
+        if self.peek(key) is None:
+            outcomes = await self._session.broker.keys.run([Operation("stat", [self.name(key)])])
+            if outcomes.items[0].matched:
+                raise RedisError(WRONG_TYPE)
         stream = self.cached(key)
         if stream is None and (state := self.peek(key)) is not None:
             raise wrong_type(state)
@@ -78,20 +86,18 @@ class Keys:
 
 
 def type_of(state: KeyState | None) -> str:
-    """Return the reply to TYPE. Queues and topics with several partitions are not keys."""
+    """Return the reply to TYPE for a topic or queue. Only a topic with one partition is a key."""
     if state is None:
         return "none"
-    if state.topic is None:
-        return "string"
     return "stream" if state.topic.kind == "topic" and len(state.topic.groups) == 1 else "none"
 
 
 def is_created_by_redis(state: KeyState) -> bool:
-    return state.topic is None or CREATED_BY_REDIS in (state.topic.settings.attributes or {})
+    return CREATED_BY_REDIS in (state.topic.settings.attributes or {})
 
 
 def wrong_type(state: KeyState) -> RedisError:
-    if state.topic is None or type_of(state) == "stream":
+    if type_of(state) == "stream":
         return RedisError(WRONG_TYPE)
     found = "a queue" if state.topic.kind == "queue" else f"a topic with {len(state.topic.groups)} partitions"
     return RedisError(

@@ -2,52 +2,104 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from zlib import crc32
+from collections import Counter
+from collections.abc import AsyncIterator, Container, Iterator
+from typing import NamedTuple
 
 import trio
 
 from gateways.redis.arguments import integer
-from gateways.redis.errors import SYNTAX, RedisError, text
+from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.key_names import key_of
 from gateways.redis.keys import Keys, is_created_by_redis, type_of
 from gateways.redis.limits import DATABASES
 from gateways.redis.replies import OK, Reply, Status
-from gateways.redis.session import Request
-from gateways.redis.table import Command, Handlers
-from node.broker import BrokerSession, ChangeKeys, KeyState, compile_glob
+from gateways.redis.session import Context, Request
+from gateways.redis.string_queue import run_now, submit
+from gateways.redis.table import Command, Handlers, Lane
+from node.broker import KeyState, compile_glob
+from node.broker.strings import Operation
 
-KEYS_PER_STEP = 500
-"""Keys handled without yielding to other tasks, and strings deleted by one catalogue command."""
-SCAN_PAGES_MAX = 16
-"""SCAN raises COUNT to finish in about this many calls, because each call reads all names."""
-SCAN_COUNT_DEFAULT = 10
-
-
-async def delete(request: Request) -> Reply:
-    return await _delete(request.broker, dict(await _existing(request)))
-
-
-async def exists(request: Request) -> Reply:
-    return len(await _existing(request))
+KEYS_PER_STEP = 1_000
+"""Keys handled without yielding to other tasks."""
+SCAN_COUNT_MIN = 100
+"""SCAN looks at this many keys even if COUNT is lower, because each call may be a request to another node."""
+STRING_CURSORS = 1 << 16
+"""A scan lists streams, whose cursors are multiples of this, and then strings, whose cursors are below it."""
 
 
-async def type_(request: Request) -> Reply:
-    found = await _existing(request)
-    return Status(type_of(found[0][1] if found else None))
+class _Key(NamedTuple):
+    key: bytes
+    name: str
+    stream: KeyState | None
+
+
+def delete(request: Request) -> Reply:
+    names = Keys(request.session).names(request.args[1:])
+
+    async def alone() -> Reply:
+        found = {name: request.broker.keys.peek(name) for name in names}
+        keys = [_Key(b"", name, state) for name, state in found.items() if not state or type_of(state) == "stream"]
+        _require_delete(request, keys)
+        return await _delete(request, keys)
+
+    return submit(request, Operation("delete", names), lambda outcome, _: outcome.matched, alone)
+
+
+def exists(request: Request) -> Reply:
+    names = Keys(request.session).names(request.args[1:])
+
+    async def alone() -> Reply:
+        found = [(name, request.broker.keys.peek(name)) for name in names]
+        strings = await run_now(request, Operation("stat", [name for name, state in found if state is None]))
+        return strings.matched + sum(type_of(state) == "stream" for _, state in found)
+
+    return submit(request, Operation("stat", names), lambda outcome, _: outcome.matched, alone)
+
+
+def type_(request: Request) -> Reply:
+    keys, key = Keys(request.session), request.args[1]
+
+    async def alone() -> Reply:
+        return Status(type_of(keys.peek(key)))
+
+    operation = Operation("stat", [keys.name(key)])
+    return submit(request, operation, lambda outcome, _: Status("string" if outcome.matched else "none"), alone)
 
 
 async def keys(request: Request) -> Reply:
     pattern = compile_glob(request.args[1])
-    return [key for key, _, _ in await _all_keys(request) if pattern.fullmatch(key)]
+    pages = _pages(request, [request.session.database])
+    return [each.key async for page in pages for each in page if pattern.fullmatch(each.key)]
+
+
+class _StreamCounts:
+    """The number of streams in each database, for one version of the catalogue."""
+
+    def __init__(self, _: Context) -> None:
+        self.version: object = None
+        self.counts: Counter[int] = Counter()
 
 
 async def dbsize(request: Request) -> Reply:
-    return len(await _all_keys(request))
+    session, broker = request.session, request.broker
+    if not broker.keys.is_unrestricted:
+        return sum([len(page) async for page in _pages(request, [session.database])])
+    await broker.keys.refresh()
+    cached, version = session.shared(_StreamCounts), session.node.keys.changed
+    if cached.version is not version:
+        counts: Counter[int] = Counter()
+        for number, (name, state) in enumerate(broker.keys.topics_from(0), 1):
+            database, key = key_of(name)
+            counts[database] += key is not None and type_of(state) == "stream"
+            if number % KEYS_PER_STEP == 0:
+                await trio.lowlevel.checkpoint()
+        cached.version, cached.counts = version, counts
+    return cached.counts[session.database] + await broker.keys.count(session.database)
 
 
 async def scan(request: Request) -> Reply:
-    """Iterate in the order of the keys' checksums, so that a cursor is valid on every node and after changes."""
+    """A cursor is valid on every node and after changes."""
     cursor, *options = request.args[1:]
     if not (cursor.isdigit() and len(cursor) <= 20 and (start := int(cursor)) < 2**64):
         raise RedisError("ERR invalid cursor")
@@ -55,19 +107,13 @@ async def scan(request: Request) -> Reply:
     if len(options) % 2 or not {*names} <= {b"MATCH", b"COUNT", b"TYPE"}:
         raise RedisError(SYNTAX)
     given = dict(zip(names, options[1::2], strict=True))
-    count = integer(given[b"COUNT"]) if b"COUNT" in given else SCAN_COUNT_DEFAULT
+    count = integer(given[b"COUNT"]) if b"COUNT" in given else SCAN_COUNT_MIN
     if count < 1:
         raise RedisError(SYNTAX)
-    pattern, wanted_type = compile_glob(given.get(b"MATCH", b"*")), given.get(b"TYPE")
-    checksums, matches = [], []
-    for key, _, state in await _all_keys(request):
-        checksums.append(checksum := crc32(key))
-        if pattern.fullmatch(key) and (wanted_type is None or text(wanted_type).lower() == type_of(state)):
-            matches.append((checksum, key))
-    count = max(count, len(checksums) // SCAN_PAGES_MAX)
-    ahead = sorted({checksum for checksum in checksums if checksum >= start})
-    end = ahead[count] if count < len(ahead) else 0
-    return [b"%d" % end, [key for checksum, key in matches if start <= checksum < (end or 2**32)]]
+    pattern, wanted = compile_glob(given.get(b"MATCH", b"*")), given.get(b"TYPE", b"any").lower()
+    end, page = await _page(request, [request.session.database], start, max(count, SCAN_COUNT_MIN))
+    page = [each for each in page if wanted in (b"any", b"stream" if each.stream else b"string")]
+    return [b"%d" % end, [each.key for each in page if pattern.fullmatch(each.key)]]
 
 
 async def flushdb(request: Request) -> Reply:
@@ -78,58 +124,73 @@ async def flushall(request: Request) -> Reply:
     return await _flush(request, range(DATABASES))
 
 
-async def _flush(request: Request, databases: Iterable[int]) -> Reply:
+async def _flush(request: Request, databases: Container[int]) -> Reply:
     if [option.upper() for option in request.args[1:]] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise RedisError(SYNTAX)
-    found = {name: state for _, name, state in await _all_keys(request, *databases) if is_created_by_redis(state)}
-    await _delete(request.broker, found)
+
+    def flushed(page: list[_Key]) -> list[_Key]:
+        return [each for each in page if each.stream is None or is_created_by_redis(each.stream)]
+
+    if not request.broker.keys.is_unrestricted:
+        async for page in _pages(request, databases):
+            _require_delete(request, flushed(page))
+    async for page in _pages(request, databases):
+        await _delete(request, flushed(page))
     return OK
 
 
-async def _existing(request: Request) -> list[tuple[str, KeyState]]:
-    """Return the name and current state of each argument that is a key."""
-    resolver, found = Keys(request.session), []
-    await resolver.refresh()
-    for number, key in enumerate(request.args[1:], 1):
-        if (state := resolver.peek(key)) and type_of(state) != "none":
-            found.append((resolver.name(key), state))
-        if number % KEYS_PER_STEP == 0:
-            await trio.lowlevel.checkpoint()
-    return found
+async def _pages(request: Request, databases: Container[int]) -> AsyncIterator[list[_Key]]:
+    cursor = None
+    while cursor != 0:
+        cursor, page = await _page(request, databases, cursor or 0, KEYS_PER_STEP)
+        yield page
 
 
-async def _all_keys(request: Request, *databases: int) -> list[tuple[bytes, str, KeyState]]:
-    """Return each key that the user may see, with its name. The default is the selected database."""
-    await request.broker.keys.refresh().wait()
-    wanted, found = databases or (request.session.database,), []
-    for number, (name, state) in enumerate(request.broker.keys.local_keys(), 1):
-        database, key = key_of(name)
-        if key is not None and database in wanted and type_of(state) != "none":
-            found.append((key, name, state))
-        if number % KEYS_PER_STEP == 0:
-            await trio.lowlevel.checkpoint()
-    return found
+async def _page(request: Request, databases: Container[int], cursor: int, count: int) -> tuple[int, list[_Key]]:
+    """Look at about `count` keys, and return the next cursor and those that the user may see."""
+    keys = request.broker.keys
+    await keys.refresh()
+    found: list[tuple[str, KeyState | None]] = []
+
+    def in_databases() -> Iterator[_Key]:
+        for name, state in found:
+            database, key = key_of(name)
+            if key is not None and database in databases:
+                yield _Key(key, name, state)
+
+    if not 0 < cursor < STRING_CURSORS:
+        for number, (name, state) in enumerate(keys.topics_from(cursor // STRING_CURSORS)):
+            if number >= min(count, KEYS_PER_STEP):
+                return state.topic.topic_id * STRING_CURSORS, list(in_databases())
+            if type_of(state) == "stream":
+                found.append((name, state))
+        cursor = 0
+    cursor, names = await keys.scan(cursor, count)
+    found += [(name, None) for name in names]
+    return cursor, list(in_databases())
 
 
-async def _delete(broker: BrokerSession, found: dict[str, KeyState]) -> int:
-    """Delete keys by name and return how many still existed. Deletes none unless the user may delete all."""
-    for name, state in found.items():
-        broker.keys.require("configure" if state.topic else "write", name)
-    deleted, items = 0, list(found.items())
-    for start in range(0, len(items), KEYS_PER_STEP):
-        step = items[start : start + KEYS_PER_STEP]
-        topics = [broker.keys.delete_topic(name, state.topic.topic_id) for name, state in step if state.topic]
-        if strings := [name for name, state in step if not state.topic]:
-            deleted += (await broker.keys.change(ChangeKeys("delete", strings)).wait()).matched
-        deleted += sum([await each.wait() for each in topics])
+def _require_delete(request: Request, found: list[_Key]) -> None:
+    for each in found:
+        request.broker.keys.require("configure" if each.stream else "write", each.name)
+
+
+async def _delete(request: Request, found: list[_Key]) -> int:
+    """Delete keys, and return how many still existed."""
+    deleted, keys = 0, request.broker.keys
+    for start in range(0, len(found), KEYS_PER_STEP):
+        step = found[start : start + KEYS_PER_STEP]
+        streams = [keys.delete_topic(each.name, each.stream.topic.topic_id) for each in step if each.stream]
+        strings = await run_now(request, Operation("delete", [each.name for each in step if not each.stream]))
+        deleted += strings.matched + sum([await each.wait() for each in streams])
     return deleted
 
 
 HANDLERS: Handlers = {
-    "DEL": Command(delete, -2),
-    "UNLINK": Command(delete, -2),
-    "EXISTS": Command(exists, -2),
-    "TYPE": Command(type_, 2),
+    "DEL": Command(delete, -2, Lane.STRINGS),
+    "UNLINK": Command(delete, -2, Lane.STRINGS),
+    "EXISTS": Command(exists, -2, Lane.STRINGS),
+    "TYPE": Command(type_, 2, Lane.STRINGS),
     "KEYS": Command(keys, 2),
     "SCAN": Command(scan, -2),
     "DBSIZE": Command(dbsize, 1),

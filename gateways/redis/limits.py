@@ -3,7 +3,9 @@
 from typing import Final
 
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Maximum size in memory of a command, and of the commands that one MULTI queues."""
+"""Maximum size in memory of a command."""
+QUEUED_BYTES_MAX: Final = 1024 * 1024 * 1024
+"""Maximum size in memory of all of a node's transactions. One of up to COMMAND_BYTES_MAX is always allowed."""
 EXEC_REPLY_BYTES_MAX: Final = 256 * 1024 * 1024
 """Unread output above which the long replies of EXEC's remaining commands become errors."""
 ARGUMENTS_MAX: Final = 1024 * 1024

@@ -1,8 +1,9 @@
 """Decides which commands of a pipeline or transaction run at the same time, and starts them.
 
-Consecutive XADDs start at once, and share a commit. An EXPIRE, XACK, XDEL or PUBLISH *trails*: it starts when the
-commands before it have ended, together with others of its lane, and lets later XADDs go ahead. A crash can
-therefore leave an entry unacknowledged, but never acknowledged without the entry that was added before.
+Consecutive XADDs start at once and share a commit, and so do consecutive commands on strings. An XACK, XDEL,
+PUBLISH or EXPIRE of a stream *trails*: it starts when the commands before it have ended, together with others of
+its lane, and lets later ones go ahead. A crash can therefore leave an entry unacknowledged, but never
+acknowledged without the entry that was added before.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ class Overlap:
         self._lanes: set[Lane] = set()
         self._key: bytes | None = None
         """The key of the commands, if they all have the same."""
-        self._deleted_from: set[bytes] = set()
+        self._trailed: dict[bytes, Lane] = {}
+        """The keys of the trailing commands, each with its last lane."""
         self._started: deque[Promise[Reply]] = deque()
         self._trailing: dict[Lane, list[_Trailing]] = {}
         self._caught_up: Promise[None] | None = None
@@ -62,38 +64,34 @@ class Overlap:
 
     def admits(self, request: Request, before: int, after: int) -> bool:
         """Return whether a command may be passed to `start` while others run. It has `after` more behind it."""
-        assert request.command is not None
-        lane, lanes = request.command.lane, self._lanes
-        if lane is Lane.NONE or Lane.NONE in lanes or len(self._deleted_from) > WINDOW:
+        (lane, _), lanes = _classify(request), self._lanes
+        if lane is Lane.NONE or Lane.NONE in lanes or len(self._trailed) > NODE_WINDOW:
             return False
-        if request.command.targets is not None and _targets(request) is None:
-            return False
-        if len(lanes) == 1 and lane in lanes and request.args[1] == self._key:
+        if len(lanes) == 1 and lane in lanes and (lane is Lane.STRINGS or request.args[1] == self._key):
             return True
         if not after or before + after < STRICT_COMMANDS:
             return False
         if lane is Lane.APPEND:
-            return request.args[1] not in self._deleted_from
+            return Lane.STRINGS not in lanes and self._trailed.get(request.args[1]) is not Lane.DELETE
+        if lane is Lane.STRINGS:
+            return Lane.APPEND not in lanes and self._trailed.keys().isdisjoint(request.args)
         return lane not in (Lane.ACK, Lane.DELETE) or Lane.PUBLISH not in lanes
 
     def start(self, request: Request, is_alone: bool) -> Reply:
         """Return the command's reply, a Promise of it or a coroutine. `is_alone` means that nothing else runs."""
-        command = request.command
-        assert command is not None
-        lane, key = command.lane, request.args[1] if command.lane else None
+        lane, targets = _classify(request)
+        key = request.args[1] if lane else b""
         if is_alone:
-            self._lanes, self._deleted_from, self._key = set(), set(), key
+            self._lanes, self._trailed, self._key = set(), {}, key
         elif key != self._key:
             self._key = None
-        if lane is Lane.DELETE:
-            self._deleted_from.add(request.args[1])
-        if command.targets is not None and not is_alone:
+        if targets is not None and lane is not Lane.PUBLISH:
+            self._trailed[key] = max(lane, self._trailed.get(key, lane))
+        if targets is not None and not is_alone:
             self._lanes.add(lane)
-            return self._trail(request, lane)
+            return self._trail(lane, _Trailing(request, targets, Promise()))
         result = self._call(request)
-        if command.targets is not None and _targets(request) is None:
-            lane = Lane.NONE
-        elif command.targets is not None and isinstance(result, CoroutineType):
+        if targets is not None and isinstance(result, CoroutineType):
             result = self._as_promise(result)
         if isinstance(result, Promise):
             self._lanes.add(lane)
@@ -117,13 +115,12 @@ class Overlap:
             self._started.popleft()
         self._started.append(reply)
 
-    def _trail(self, request: Request, lane: Lane) -> Promise[Reply]:
-        reply: Promise[Reply] = Promise()
-        self._trailing.setdefault(lane, []).append(_Trailing(request, _targets(request) or (), reply))
+    def _trail(self, lane: Lane, command: _Trailing) -> Promise[Reply]:
+        self._trailing.setdefault(lane, []).append(command)
         if self._caught_up is None:
             self._caught_up = Promise()
             self._context.node.tasks.spawn("redis trailing commands", self._catch_up, self._caught_up)
-        return reply
+        return command.reply
 
     async def _after_the_others(self, command: Awaitable[Reply]) -> Reply:
         await _wait_for([*self._started, *filter(None, [self._caught_up])])
@@ -176,12 +173,19 @@ async def complete(reply: Promise[Reply], command: Awaitable[Reply]) -> None:
         reply.reject(error)
 
 
-def _targets(request: Request) -> Sequence[Hashable] | None:
-    targets = request.command.targets if request.command else None
+def _classify(request: Request) -> tuple[Lane, Sequence[Hashable] | None]:
+    """Return a command's lane, and its targets if it trails."""
+    command = request.command
+    assert command is not None
+    if command.targets is None:
+        return command.lane, None
     try:
-        return targets(request) if targets else None
+        targets = command.targets(request)
     except (RedisError, PlaitError):  # the handler reports it
-        return None
+        return Lane.NONE, None
+    if targets is not None:
+        return command.lane, targets
+    return Lane.STRINGS if command.lane is Lane.EXPIRE else Lane.NONE, None
 
 
 def _latest(commands: list[_Trailing]) -> Iterable[_Trailing]:

@@ -13,9 +13,8 @@ from node.broker.pubsub import ORDERED_BYTES_MAX
 
 CHANNEL, PATTERN, SHARD = SubscriptionKind
 
-MESSAGE_BYTES_MAX = 8 << 20
 UNSENT_BYTES_MAX = 32 << 20
-"""Unsent output at which a subscriber is disconnected, as in Redis."""
+"""Unsent output at which a subscriber is disconnected, as in Redis. No larger message can be delivered."""
 _PREFIXES = {CHANNEL: b"", PATTERN: b"p", SHARD: b"s"}
 
 
@@ -70,9 +69,9 @@ def unsubscribe(kind: SubscriptionKind, request: Request) -> Reply:
 
 def publish(kind: SubscriptionKind, request: Request) -> Reply:
     _, channel, message = request.args
-    if len(message) > MESSAGE_BYTES_MAX:
+    if len(message) > UNSENT_BYTES_MAX:
         raise RedisError(
-            f"ERR a message of {len(message)} bytes is over the limit of {MESSAGE_BYTES_MAX}; publish it in parts"
+            f"ERR a message of {len(message)} bytes is over the limit of {UNSENT_BYTES_MAX}; publish it in parts"
         )
     return request.broker.pubsub.publish(kind, channel, message)
 

@@ -11,32 +11,33 @@ from gateways.redis.errors import RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
+from gateways.redis.string_queue import submit
 from gateways.redis.table import Command, Handlers
-from node.broker import ChangeKeys
+from node.broker.strings import Operation
 
 NO_LUA = "ERR Plait runs no Lua; the only supported scripts are those of redis-py's Lock"
 
 
-def _release(name: str, token: bytes) -> ChangeKeys:
-    return ChangeKeys("delete", [name], conditions=["equal"], token=token)
+def _release(name: str, token: bytes) -> Operation:
+    return Operation("delete", [name], conditions=["equal"], token=token)
 
 
-def _extend(name: str, token: bytes, duration: bytes, replaces: bytes) -> ChangeKeys:
+def _extend(name: str, token: bytes, duration: bytes, replaces: bytes) -> Operation:
     duration_ms = integer(duration)
     deadline = "extend" if replaces == b"0" else "after" if duration_ms > 0 else "keep"
     return _renewal(name, token, deadline, duration_ms, ["equal", "volatile"])
 
 
-def _reacquire(name: str, token: bytes, duration: bytes) -> ChangeKeys:
+def _reacquire(name: str, token: bytes, duration: bytes) -> Operation:
     duration_ms = integer(duration)
     return _renewal(name, token, "after" if duration_ms > 0 else "keep", duration_ms, ["equal"])
 
 
-def _renewal(name: str, token: bytes, deadline: str, duration_ms: int, conditions: list[str]) -> ChangeKeys:
-    return ChangeKeys("expire", [name], b"", deadline, 0 if deadline == "keep" else duration_ms, conditions, token)
+def _renewal(name: str, token: bytes, deadline: str, duration_ms: int, conditions: list[str]) -> Operation:
+    return Operation("expire", [name], [], deadline, 0 if deadline == "keep" else duration_ms, conditions, token)
 
 
-SCRIPTS: dict[bytes, tuple[Callable[..., ChangeKeys], int]] = {
+SCRIPTS: dict[bytes, tuple[Callable[..., Operation], int]] = {
     b"c3f8721cbb97f72bc19e972846bd7aaf91901658": (_release, 1),
     b"f335028e570b0f7f958d558097d9857b8dd9b09b": (_extend, 3),  # redis-py 8
     b"86adac77e1e4eac7090cbbe12386ad98a2b4124c": (_reacquire, 2),
@@ -46,12 +47,12 @@ SCRIPTS: dict[bytes, tuple[Callable[..., ChangeKeys], int]] = {
 """Each script's implementation and its number of arguments after the key, by SHA-1."""
 
 
-async def eval_(request: Request) -> Reply:
-    return await _run(request, load(request.args[1]))
+def eval_(request: Request) -> Reply:
+    return _run(request, load(request.args[1]))
 
 
-async def evalsha(request: Request) -> Reply:
-    return await _run(request, request.args[1].lower())
+def evalsha(request: Request) -> Reply:
+    return _run(request, request.args[1].lower())
 
 
 def load(source: bytes) -> bytes:
@@ -68,7 +69,7 @@ def flush(error: str, request: Request) -> Reply:
     return OK
 
 
-async def _run(request: Request, digest: bytes) -> int:
+def _run(request: Request, digest: bytes) -> Reply:
     key_count, rest = integer(request.args[2]), request.args[3:]
     if key_count < 0:
         raise RedisError("ERR Number of keys can't be negative")
@@ -80,7 +81,7 @@ async def _run(request: Request, digest: bytes) -> int:
     if key_count != 1 or len(rest) != 1 + argument_count:
         raise RedisError(f"ERR this script takes 1 key and {argument_count} more arguments")
     change = build(Keys(request.session).name(rest[0]), *rest[1:])
-    return (await request.broker.keys.change(change).wait()).matched
+    return submit(request, change, lambda outcome, _: outcome.matched)
 
 
 HANDLERS: Handlers = {

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from types import CoroutineType
 from typing import Any, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -57,6 +58,7 @@ class Context:
     """The output that waits in full write buffers."""
     unparsed_bytes: int = 0
     trailing_commands: int = 0
+    large_transactions: WeakKeyDictionary[Transaction, int] = field(default_factory=WeakKeyDictionary)
 
 
 class Request:
@@ -82,7 +84,7 @@ class Request:
         return self.session.broker
 
 
-@dataclass(slots=True)
+@dataclass(eq=False)
 class Transaction:
     """The commands queued since MULTI."""
 
@@ -90,11 +92,18 @@ class Transaction:
     size_bytes: int = 0
     failed: bool = False
 
-    def add(self, request: Request) -> None:
+    def add(self, request: Request, context: Context) -> None:
         self.size_bytes += request.size_bytes
-        if self.size_bytes > limits.COMMAND_BYTES_MAX:
-            self.requests.clear()
-            raise RedisError(f"ERR a transaction may have {limits.COMMAND_BYTES_MAX} bytes; split it")
+        if self.size_bytes > limits.COMMAND_BYTES_MAX and not self.failed:
+            context.large_transactions[self] = self.size_bytes
+            if sum(context.large_transactions.values()) > limits.QUEUED_BYTES_MAX:
+                del context.large_transactions[self]
+                self.requests.clear()
+                raise RedisError(
+                    f"ERR a node's transactions may have {limits.QUEUED_BYTES_MAX} bytes; split this one"
+                )
+        if self.failed:
+            return
         request.may_block = False
         self.requests.append(request)
 
@@ -124,6 +133,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unparsed: deque[bytes] = deque()
         self._unparsed_bytes = 0
         self._is_parsing = False
+        self._on_proceed: trio.Event | None = None
         self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
@@ -161,6 +171,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if self._dispatching or self.closing:
             return
         self._dispatching = True
+        self._wake_waiter()
         running, waiting = self._running, self._waiting
         try:
             while True:
@@ -244,6 +255,12 @@ class Session(PipelinedSession[Parsed, Request]):
         """Iterate over the commands that follow the running ones in the transaction or pipeline."""
         return (each.args for each in self.executing) if self.executing else (each[0] for each in self._waiting)
 
+    async def wait_for_reader(self) -> None:
+        """Wait while the client is too far behind in reading its replies."""
+        while self.write_buffer.full and not (self.closing or self._may_overfill()):
+            self._on_proceed = trio.Event()
+            await self._on_proceed.wait()
+
     def unblock(self, reply: Reply) -> bool:
         """Cancel the blocking command and give it `reply`. Return False if there is none."""
         if not self._running or (cancel := self._running[0].cancel) is None:
@@ -318,12 +335,18 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def _release(self) -> None:
         del self.context.sessions[self.number]
+        self._wake_waiter()
         self.context.unread_bytes -= self._unread_bytes
         self._unread_bytes = 0
         self._drop_unparsed()
         self._parser = Parser()
         self.transaction = None
         self.clear_states()
+
+    def _wake_waiter(self) -> None:
+        if self._on_proceed is not None:
+            self._on_proceed.set()
+            self._on_proceed = None
 
     def _parse(self, data: bytes) -> None:
         parsed: deque[Parsed] = deque()
@@ -409,7 +432,7 @@ class Session(PipelinedSession[Parsed, Request]):
                 "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             )
         if self.transaction is not None and command.name not in NEVER_QUEUED:
-            self.transaction.add(request)
+            self.transaction.add(request, self.context)
 
     def _refuse(self, request: Request, error: RedisError) -> None:
         if request.args[0].upper() in HTTP_WORDS:

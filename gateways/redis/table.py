@@ -19,10 +19,11 @@ class Lane(IntEnum):
 
     NONE = 0
     APPEND = 1
-    EXPIRE = 2
-    ACK = 3
-    DELETE = 4
-    PUBLISH = 5
+    STRINGS = 2
+    EXPIRE = 3
+    ACK = 4
+    DELETE = 5
+    PUBLISH = 6
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ clients, because their keys may have different leaders.
 
 from __future__ import annotations
 
+from collections import deque
 from types import CoroutineType
 
 import trio
@@ -46,12 +47,11 @@ def exec_(request: Request) -> Reply:
     transaction = _take(request.session, "EXEC")
     if transaction.failed:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-    request.session.executing = transaction.requests
-    return _run(request.session)
+    return _run(request.session, transaction)
 
 
-async def _run(session: Session) -> Reply:
-    requests = session.executing
+async def _run(session: Session, transaction: Transaction) -> Reply:
+    requests = session.executing = transaction.requests
     replies = _Replies(session, len(requests))
     overlap = Overlap(session.context, session.error_reply)
     for number in range(1, len(requests) + 1):
@@ -76,7 +76,7 @@ class _Replies:
     """
 
     def __init__(self, session: Session, count: int) -> None:
-        self.running: list[Reply] = []
+        self.running: deque[Reply] = deque()
         self.unsent = bytearray(b"*%d\r\n" % count)
         self._session = session
         self._is_wanted = not session.replies_to_drop
@@ -85,8 +85,8 @@ class _Replies:
     async def collect(self) -> None:
         """Wait for the running commands."""
         session = self._session
-        for result in self.running:
-            data = encode(await _outcome(session, result), session.protocol)
+        while self.running:
+            data = encode(await _outcome(session, self.running.popleft()), session.protocol)
             too_large = session.write_buffer.size_bytes + len(data) > EXEC_REPLY_BYTES_MAX
             self.unsent += TOO_LARGE if too_large and len(data) > len(TOO_LARGE) else data
             now_ns = session.env.clock.monotonic_ns()
@@ -99,7 +99,6 @@ class _Replies:
                 if self._is_wanted:
                     session.send_part(bytes(self.unsent))
                 self.unsent, self._sent_ns = bytearray(), now_ns
-        self.running.clear()
 
 
 def _take(session: Session, name: str) -> Transaction:

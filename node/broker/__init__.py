@@ -1,7 +1,6 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
 from cluster.auth.principal import ANONYMOUS
-from cluster.catalogue.keys import KeyOutcome
 from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_topic_name
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
@@ -87,7 +86,6 @@ __all__ = [
     "GroupPartition",
     "GroupSummary",
     "GroupTopic",
-    "KeyOutcome",
     "KeyState",
     "LeasedRun",
     "Located",

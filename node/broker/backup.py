@@ -8,13 +8,21 @@ from itertools import groupby
 import trio
 
 from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
-from cluster.model.backup_entries import DeadlineEntry, OffsetsEntry, StringEntry, decode_entry, encode_entry
+from cluster.model.backup_entries import (
+    DeadlineEntry,
+    OffsetsEntry,
+    StringEntry,
+    StringsEntry,
+    decode_entry,
+    encode_entry,
+)
 from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
 from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_subscription_name
 from node.broker.keys import KeyService
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
+from node.broker.strings import StringService, set_operation
 from node.coordinator.group_offsets import GroupOffset
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.metadata.service import Metadata
@@ -42,10 +50,10 @@ class Definitions:
 
 
 @dataclass(frozen=True, slots=True)
-class OffsetsPage:
+class Page:
     entries: bytes
-    coordinator: int
-    """The coordinator partition of the next page, or -1 after the last page."""
+    part: int
+    """The coordinator partition or the bucket of the next page, or -1 after the last page."""
     after: str
 
 
@@ -60,6 +68,7 @@ class BackupEntries:
         tasks: Tasks,
         clock: Clock,
         keys: KeyService,
+        strings: StringService,
     ) -> None:
         self._metadata = metadata
         self._catalogue = metadata.catalogue
@@ -68,20 +77,25 @@ class BackupEntries:
         self._tasks = tasks
         self._clock = clock
         self._keys = keys
+        self._strings = strings
 
-    def definitions(self) -> Promise[Definitions]:
+    def definitions(self, with_strings: bool) -> Promise[Definitions]:
         """List all definitions as of one moment (linearizable). Rejects with LimitReached or Unavailable."""
-        return spawn_request(self._tasks, "backup-definitions", self._definitions())
+        return spawn_request(self._tasks, "backup-definitions", self._definitions(with_strings))
 
-    def offsets(self, coordinator: int, after: str) -> Promise[OffsetsPage]:
+    def offsets(self, coordinator: int, after: str) -> Promise[Page]:
         """List one page of committed offsets. The first page is (0, "")."""
         return spawn_request(self._tasks, "backup-offsets", self._offsets(coordinator, after))
+
+    def strings(self, bucket: int, after: str) -> Promise[Page]:
+        """List one page of strings. The first page is (0, "")."""
+        return spawn_request(self._tasks, "backup-strings", self._export_strings(bucket, after))
 
     def restore(self, entry: bytes) -> Promise[None]:
         """Restore one entry. Safe to repeat."""
         return spawn_request(self._tasks, "restore-entry", self._restore(entry))
 
-    async def _definitions(self) -> Definitions:
+    async def _definitions(self, with_strings: bool) -> Definitions:
         if self._metadata.lacks_quorum():
             down = self._metadata.unreachable_nodes()
             nodes = (each for each in self._catalogue.nodes() if each.node_id in down)
@@ -95,25 +109,33 @@ class BackupEntries:
         encoded = bytearray()
         for count, entry in enumerate(encoded_entries(self._catalogue), start=1):
             encoded += entry
-            if len(encoded) > DEFINITIONS_BYTES_MAX:
-                raise LimitReached(
-                    f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; "
-                    "delete unused queues, topics or strings"
-                )
+            _check_size(encoded, "delete unused queues or topics")
             if count % ENTRIES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
+        page = Page(b"", 0 if with_strings else -1, "")
+        while page.part >= 0:
+            page = await self._export_strings(page.part, page.after)
+            encoded += page.entries
+            _check_size(encoded, "use a newer `plait backup`, which copies strings separately")
         return Definitions(
             bytes(encoded), unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes())
         )
 
-    async def _offsets(self, coordinator: int, after: str) -> OffsetsPage:
+    async def _export_strings(self, bucket: int, after: str) -> Page:
+        await self._keys.refresh()
+        bucket, after, values = await self._strings.export(bucket, after)
+        key_of = self._strings.key_of
+        entries = (StringEntry(key_of(name), each.data, each.deadline_ms) for name, each in values.items())
+        return Page(b"".join(map(encode_entry, entries)), bucket, after)
+
+    async def _offsets(self, coordinator: int, after: str) -> Page:
         check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         coordinators = coordinator_groups(self._catalogue)
         if coordinator >= len(coordinators):
-            return OffsetsPage(b"", -1, "")
+            return Page(b"", -1, "")
         groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
         if not groups:
-            return OffsetsPage(b"", coordinator + 1, "")
+            return Page(b"", coordinator + 1, "")
         await self._metadata.read_barrier()
         entries = []
         for group in groups:
@@ -121,16 +143,17 @@ class BackupEntries:
                 if (topic := self._catalogue.topic_by_id(topic_id)) is not None:
                     rows = [(each.partition, each.offset, each.leader_epoch, each.metadata) for each in offsets]
                     entries.append(OffsetsEntry(group.name, topic.name, rows, not group.expires, group.is_kafka))
-        return OffsetsPage(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
+        return Page(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
 
     async def _restore(self, payload: bytes) -> None:
         check_features(FEATURES, self._catalogue.features)  # fails a restore before it has changed anything
         match entry := decode_entry(payload):
             case OffsetsEntry():
                 await self._restore_offsets(entry)
-            case StringEntry(name, value, deadline_ms):
-                deadline = "never" if deadline_ms is None else "at"
-                await self._keys.change(ChangeKeys("set", [name], value, deadline, deadline_ms or 0)).wait()
+            case StringEntry():
+                await self._restore_strings([entry])
+            case StringsEntry(entries):
+                await self._restore_strings(entries)
             case DeadlineEntry(name, deadline_ms):
                 await self._metadata.read_barrier()
                 if (topic := self._catalogue.topic(name)) is not None:  # an earlier attempt may have expired it
@@ -140,6 +163,18 @@ class BackupEntries:
                 avoid = self._metadata.unreachable_nodes()
                 for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
                     await self._metadata.submit(command)
+
+    async def _restore_strings(self, entries: list[StringEntry]) -> None:
+        await self._keys.refresh()
+        strings = self._strings
+        operations = [
+            set_operation(strings.name_of(each.name), each.value, each.deadline_ms)
+            for each in entries
+            if self._keys.peek(each.name) is None  # a stream may have replaced it during the backup
+        ]
+        for each in operations:
+            strings.check(each)
+        await strings.store(operations)
 
     async def _restore_offsets(self, entry: OffsetsEntry) -> None:
         topic = await self._resolver.find_or_refresh(entry.topic, "topic")
@@ -151,3 +186,10 @@ class BackupEntries:
         for start in range(0, len(rows) if entry.kafka else 0, OFFSETS_PER_COMMIT):
             commit = CommitGroupOffsetsRpc(entry.group, "", -1, None, rows[start : start + OFFSETS_PER_COMMIT])
             await self._rpc.call(coordinator, commit).wait()
+
+
+def _check_size(encoded: bytearray, advice: str) -> None:
+    if len(encoded) > DEFINITIONS_BYTES_MAX:
+        raise LimitReached(
+            f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; {advice}"
+        )

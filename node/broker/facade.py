@@ -36,6 +36,7 @@ from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.stream_groups import StreamGroupService
 from node.broker.streams import Streams
+from node.broker.strings import StringService
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
@@ -110,7 +111,18 @@ class Broker:
         )
         self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
         self.keys = KeyService(metadata, tasks, clock, self.admin, visibility)
-        self.backup = BackupEntries(metadata, resolver, rpc, tasks, clock, self.keys)
+        self.strings = StringService(
+            metadata,
+            rpc,
+            tasks,
+            clock,
+            replicas,
+            self.keys,
+            self.access.is_registered,
+            forwarder.incarnation,
+            limits.max_record_bytes,
+        )
+        self.backup = BackupEntries(metadata, resolver, rpc, tasks, clock, self.keys, self.strings)
         self.auth = Authenticator(metadata, tasks, clock)
         self.users = UserAdmin(metadata, tasks, clock)
         self.cluster = ClusterAdmin(metadata, tasks, status)

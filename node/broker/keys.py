@@ -1,11 +1,12 @@
-"""Redis keys: small strings in the catalogue, and topics that may have a deadline.
+"""Redis keys in the catalogue: topics that may have a deadline, and strings below feature level 7.
 
 Every operation waits through an election of the catalogue's leader and takes effect at most once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
@@ -17,8 +18,8 @@ import trio
 from cluster.catalogue.keys import KeyOutcome, check_value
 from cluster.catalogue.machine import Result
 from cluster.catalogue.topics import Topic
-from cluster.model.commands import DeleteTopic
-from cluster.model.key_commands import ChangeKeys, ExpireKeys
+from cluster.model.commands import CreateTopic, DeleteTopic
+from cluster.model.key_commands import ChangeKeys, ExpireKeys, MoveStrings
 from cluster.model.names import check_topic_name
 from node.broker.admin import TopicAdmin
 from node.broker.requests import spawn_request
@@ -39,10 +40,9 @@ EXPIRY_INTERVAL_MS = 250
 
 @dataclass(frozen=True, slots=True)
 class KeyState:
-    """What a name refers to: a string (`value`), or a topic or queue."""
+    """A topic or queue, and when it expires."""
 
-    value: bytes | None
-    topic: Topic | None
+    topic: Topic
     deadline_ms: int | None
     ttl_ms: int | None
 
@@ -65,12 +65,15 @@ class KeyService:
         self._next_expiry_ms: float = 0  # no topic that the log time has not yet expired has an earlier deadline
         self._numbers = count(1)
         self._is_expiring = False
+        self._topics: list[Topic] | None = None
         self.changed = trio.Event()
         """Set, and replaced, when the local catalogue changes."""
         self.reconcile(None)
 
     def reconcile(self, result: Result | None) -> None:
         """React to a change of the local catalogue. None stands for a snapshot."""
+        if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
+            self._topics = None
         if result is None:
             self._next_expiry_ms = 0
         elif isinstance(result.command, DeleteTopic):
@@ -85,27 +88,37 @@ class KeyService:
             self._tasks.spawn("keys/expiry", self._expire_periodically)
 
     def peek(self, name: str) -> KeyState | None:
-        """Look up a name in the local catalogue, which may be behind. An expired key is missing."""
-        topic, value = self._catalogue.topic(name), self._table.strings.get(name)
-        if value is None and (topic is None or topic.internal):
+        """Look up a topic or queue in the local catalogue, which may be behind. An expired one is missing."""
+        topic = self._catalogue.topic(name)
+        if topic is None or topic.internal:
             return None
         deadline_ms = self._table.deadlines.get(name)
         if deadline_ms is None:
-            return KeyState(value, topic, None, None)
+            return KeyState(topic, None, None)
         ttl_ms = deadline_ms - self._now_ms()
-        return KeyState(value, topic, deadline_ms, ttl_ms) if ttl_ms > 0 else None
+        return KeyState(topic, deadline_ms, ttl_ms) if ttl_ms > 0 else None
 
-    def local_names(self) -> list[str]:
-        """List the strings and topics in the local catalogue. Some may have expired."""
-        return [*self._table.strings, *(topic.name for topic in self._catalogue.topics("topic"))]
+    def topics_from(self, topic_id: int) -> Iterator[Topic]:
+        """Iterate over the local catalogue's topics in id order. The caller may pause, so some may be gone."""
+        if self._topics is None:
+            self._topics = list(self._catalogue.topics("topic"))
+        topics = self._topics
+        first = bisect_left(topics, topic_id, key=lambda each: each.topic_id)
+        return (topics[at] for at in range(first, len(topics)))
 
-    def refresh(self) -> Promise[None]:
+    async def refresh(self) -> None:
         """Bring the local catalogue up to date, which makes the next `peek` linearizable.
 
         A topic that is then missing here is missing on every connected node, whatever its clock says. Otherwise
         a client could see that a stream is gone, and then add an entry to it through a node that is behind.
         """
-        return spawn_request(self._tasks, "keys-refresh", self._refresh())
+        await self._through_failover(self._metadata.read_barrier)
+        if self._next_expiry_ms <= self._now_ms():
+            await self._record_expiries()
+        if self._visible_version < self._removed_version:
+            version = self._catalogue.version
+            await self._visibility.wait()
+            self._visible_version = max(self._visible_version, version)
 
     def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
         """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
@@ -119,19 +132,16 @@ class KeyService:
         """Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic."""
         return spawn_request(self._tasks, "keys-change", self._change(command))
 
-    async def _refresh(self) -> None:
-        await self._through_failover(self._metadata.read_barrier)
-        if self._next_expiry_ms <= self._now_ms():
-            await self._record_expiries()
-        if self._visible_version < self._removed_version:
-            version = self._catalogue.version
-            await self._visibility.wait()
-            self._visible_version = max(self._visible_version, version)
+    async def submit(self, command: ExpireKeys | MoveStrings) -> None:
+        """Submit a command that is safe to repeat."""
+        await self._through_failover(
+            lambda: self._metadata.submit(replace(command, log_time_ms=self._clock.wall_ms()))
+        )
 
     async def _record_expiries(self) -> None:
         """Move the log time, which all nodes share, past the topic deadlines that this node has reached."""
         if self._first_topic_deadline_ms() <= self._now_ms():
-            await self._advance_log_time()
+            await self.submit(ExpireKeys(0))
         self._next_expiry_ms = self._first_topic_deadline_ms()
         self._removed_version = self._catalogue.version
 
@@ -140,9 +150,6 @@ class KeyService:
         table, log_time_ms = self._table, self._catalogue.log_time_ms
         deadlines = (table.deadlines[name] for name in table.deadlines.keys() - table.strings.keys())
         return min((each for each in deadlines if each > log_time_ms), default=inf)
-
-    async def _advance_log_time(self) -> None:
-        await self._through_failover(lambda: self._metadata.submit(ExpireKeys(self._clock.wall_ms())))
 
     async def _create_topic(self, name: str, settings: dict[str, Any]) -> None:
         await self._delete_if_expired([name])
@@ -201,7 +208,7 @@ class KeyService:
 
     async def _expire(self, names: list[str]) -> None:
         # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.
-        await self._advance_log_time()
+        await self.submit(ExpireKeys(0))
         for name in names:
             topic = self._catalogue.topic(name)
             if topic is not None and self._table.is_expired(name, self._catalogue.log_time_ms):

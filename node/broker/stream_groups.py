@@ -13,7 +13,7 @@ from node.rpc import stream_groups as rpc
 from node.rpc.base import Rpc
 from node.state.forward_dedup import ForwardId
 from node.state.handlers.stream_groups import DELIVERIES_MAX, Operation, Status
-from node.state.stream_groups import COMMAND_ENTRIES_MAX, CONSUMERS_MAX, GROUPS_MAX, NAME_BYTES_MAX, PENDING_MAX
+from node.state.stream_groups import COMMAND_ENTRIES_MAX, NAME_BYTES_MAX
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, OutcomeUnknown
 from replication.runtime.actor import Promise
 
@@ -38,9 +38,9 @@ REPLY_BYTES_MAX = 64 << 20
 PENDING_ROWS_MAX = 100_000
 
 _LIMITS = {
-    Status.TOO_MANY_GROUPS: f"the stream has {GROUPS_MAX} groups; destroy one first",
-    Status.TOO_MANY_CONSUMERS: f"the group has {CONSUMERS_MAX} consumers; delete unused ones first",
-    Status.TOO_MANY_PENDING: f"a group may have {PENDING_MAX} pending entries; acknowledge some first",
+    Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
+    Status.TOO_MANY_CONSUMERS: "the group has as many consumers as its node can hold; delete unused ones first",
+    Status.TOO_MANY_PENDING: "the group has as many pending entries as its node can hold; acknowledge some first",
 }
 
 

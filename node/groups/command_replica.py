@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import trio
 
@@ -17,6 +17,7 @@ from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange, Steps
 from replication.runtime.actor import Actor, Host, Promise, rejected
 
+T = TypeVar("T")
 COMMANDS_IN_FLIGHT = 4_096
 """Maximum uncommitted commands per replica. Further commands are rejected."""
 COMMANDS_RETRY_AFTER_MS = 50
@@ -68,7 +69,7 @@ class CommandReplica(Actor):
     def driven_by(self, group: Group) -> None:
         self.group = group
 
-    def submit(self, command: bytes) -> Promise[Any]:
+    def submit(self, command: Any) -> Promise[Any]:
         """Replicate and apply a command. The promise gets its result or its PlaitError."""
         promise: Promise[Any] = Promise()
         if not self.ready:
@@ -96,27 +97,39 @@ class CommandReplica(Actor):
             return rejected(self._not_leader_error())
         return self.group.read_index()
 
+    def when_current(self, read: Callable[[], T]) -> Promise[T]:
+        """Call `read` once everything committed before this call is applied."""
+        return linearizable_read(self.read_index(), read)
+
     def _not_leader_error(self) -> PlaitError:
         return self._refusal(self.name, self.group)
 
     def handle(self, messages: list[tuple[bytes, Promise[Any]]]) -> None:
         """Propose the submitted commands as one batch."""
         assert self.group is not None
-        proposals = [Proposal(KIND_COMMANDS, 0, 0, command) for command, _ in messages]
+        entries = [self._proposals(command) for command, _ in messages]
         try:
-            first = self.group.propose(proposals, self._term)
+            index = self.group.propose([each for proposals in entries for each in proposals], self._term) - 1
         except PlaitError as error:
             for _, promise in messages:
                 promise.reject(error)
             return
-        for index, (command, promise) in enumerate(messages, first):
+        for proposals, (command, promise) in zip(entries, messages, strict=True):
+            index += len(proposals)
             self._waiting.append((index, promise, command))
+
+    def _proposals(self, command: Any) -> list[Proposal]:
+        """Return a command's log entries. The last one gives its result."""
+        return [Proposal(KIND_COMMANDS, 0, 0, command)]
+
+    def _apply(self, entry: Entry) -> Any:
+        return self.machine.apply_command(entry.index, bytes(entry.payload))
 
     def apply(self, entries: Iterable[Entry]) -> None:
         """Apply committed entries and resolve their submitters' promises."""
         for entry in entries:
             try:
-                result = self.machine.apply_command(entry.index, bytes(entry.payload))
+                result = self._apply(entry)
             except PlaitError as error:
                 result = error
             if self._waiting and self._waiting[0][0] == entry.index and entry.term == self._term:
@@ -157,3 +170,20 @@ class CommandReplica(Actor):
                     "check before retrying"
                 )
             )
+
+
+def linearizable_read(confirmed: Promise[int], read: Callable[[], T]) -> Promise[T]:
+    """Call `read` once ReadIndex has confirmed that the local state is current."""
+    result: Promise[T] = Promise()
+
+    def on_result(done: Promise[int]) -> None:
+        if done.error is not None:
+            result.reject(done.error)
+            return
+        try:
+            result.resolve(read())
+        except PlaitError as error:  # for example, offsets that an open transaction has staged
+            result.reject(error)
+
+    confirmed.then(on_result)
+    return result

@@ -124,6 +124,9 @@ class MetricsCollector:
         page.put(metrics.WAITING, pressure.wait_budget.size_bytes)
         for reason, count in pressure.refused.items():
             page.put(metrics.REFUSED, count, reason)
+        if (strings := node.replicas.string_replica) is not None:
+            page.put(metrics.STRINGS, sum(strings.state.index.counts.values()))
+            page.put(metrics.STRING_BYTES, strings.state.index.size_bytes)
         page.put(metrics.GAINED, leadership.gained)
         page.put(metrics.LOST, leadership.lost)
 

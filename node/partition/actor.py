@@ -82,7 +82,11 @@ class Partition(Actor):
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
         self.stream = StreamReader(self, log, context.tasks)
         self.group_reads = StreamGroupReads(
-            self.state, self.stream, self.post_or_reject, lambda: self.log_time_ms(context.clock.monotonic_ns())
+            self.state,
+            self.stream,
+            self.post_or_reject,
+            lambda: self.log_time_ms(context.clock.monotonic_ns()),
+            context,
         )
         self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)

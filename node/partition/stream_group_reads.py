@@ -13,13 +13,15 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from cluster.model.features import PARITY_FEATURE
+from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.stream_reader import StreamReader
 from node.records.entries import Command
 from node.records.stream_ids import ID_MAX, StreamEntry
 from node.state.handlers.stream_groups import Operation, Status, claimable
 from node.state.machine import PartitionState
-from node.state.stream_groups import StreamGroup
+from node.state.stream_groups import LIMITS, StreamGroup
 from replication.runtime.actor import Promise
 
 CLAIM_POLL_MS_MIN = 100
@@ -68,15 +70,19 @@ class StreamGroupReads:
         stream: StreamReader,
         post: Callable[[Submit], None],
         now_ms: Callable[[], int],
+        context: PartitionContext,
     ) -> None:
         self._state = state
         self._stream = stream
         self._post = post
+        self._context = context
         self.now_ms = now_ms
         self._pipelines: WeakValueDictionary[bytes, _Pipeline] = WeakValueDictionary()
 
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
-        message = Submit([Command.STREAM_GROUP, request, operation, name, arguments])
+        context = self._context
+        has_room = context.features() >= PARITY_FEATURE and context.pressure.memory_percent < 100
+        message = Submit([Command.STREAM_GROUP, request, operation, name, arguments, *[list(LIMITS)] * has_room])
         self._post(message)
         return message.promise
 

@@ -12,9 +12,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
+from cluster.catalogue.keys import STRINGS_TOPIC
 from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Bootstrap, Command, CreateTopic, encode_command
+from cluster.model.features import PARITY_FEATURE
+from cluster.model.key_commands import MoveStrings
 from cluster.model.nodes import Node
 from node.coordinator.group_coordinator import CoordinatorState
 from node.groups.registry import split_log_id
@@ -24,12 +27,15 @@ from node.recovery.old_members import find_running
 from node.recovery.replay import (
     ReplayedPartition,
     SurvivingLog,
+    holds_strings,
     replay_catalogue,
     replay_coordinator,
     replay_partition,
+    replay_strings,
 )
 from node.recovery.report import Report, RewoundOffset, TopicReport
 from node.state.machine import PartitionState
+from node.strings.state import StringState
 from node.structures.ranges import Range, extend, subtract
 from plait.wire.errors import BadRequest, StorageDamaged
 from replication.machine.interface import run_steps
@@ -101,6 +107,8 @@ class Recovery:
         self._catalogue = Catalogue()
         self._partitions: dict[int, ReplayedPartition] = {}
         self._coordinators: dict[int, CoordinatorState] = {}
+        self._strings: dict[int, tuple[StringState, SurvivingLog | None]] = {}
+        self._orphan_strings: SurvivingLog | None = None
         self._warnings: list[str] = []
         self._old_members: set[tuple[int, str]] = set()
 
@@ -135,13 +143,15 @@ class Recovery:
         version = max((repair.newest_catalogue_version(each.state) for each in partitions), default=0)
         self._fork(node_id, environment.random.getrandbits(DISK_BITS) | 1, version)
         unconfirmed.update(self._adopt(orphans))  # their replicas are unknown
+        if self._orphan_strings is not None:
+            await self._adopt_strings(self._orphan_strings)
         return Report(
             node_id,
             catalogue.cluster_id,
             removed,
             list(dict.fromkeys(problem for each in self._survivors for problem in each.store.problems)),
             self._warnings,
-            [self._report(topic, unconfirmed) for topic in catalogue.topics() if topic.name != COORDINATOR_TOPIC],
+            [self._report(topic, unconfirmed) for topic in catalogue.topics() if not topic.internal],
             rewound,
             sum(each.size_bytes for each in self._partitions.values()),
         )
@@ -161,9 +171,13 @@ class Recovery:
             self._add_snapshot(writer, group, index, 0, run_steps(coordinator.snapshot()))
         for group, partition in self._partitions.items():
             state = partition.state
-            await _copy_batches(writer, group, partition, on_copied)
+            await _copy_batches(writer, group, partition.source, state.live_entries(), on_copied)
             index = self._last_index(partition.source)
             self._add_snapshot(writer, group, index, max(0, state.next_offset - 1), state.snapshot())
+        for group, (strings, source) in self._strings.items():
+            await _copy_batches(writer, group, source, strings.live_entries(), on_copied)
+            index = self._last_index(source)
+            self._add_snapshot(writer, group, index, strings.next_offset - 1, run_steps(strings.snapshot()))
         await writer.finish()
         write_identity(environment.disk, self._identity)
 
@@ -201,6 +215,8 @@ class Recovery:
                 source, is_queue = self._logs.get(group), topic.kind == "queue"
                 if topic.name == COORDINATOR_TOPIC:
                     self._coordinators[group] = await replay_coordinator(source)
+                elif topic.name == STRINGS_TOPIC:
+                    await self._replay_strings(group, source)
                 elif source is None:
                     self._partitions[group] = ReplayedPartition(PartitionState(is_queue))
                 else:
@@ -215,11 +231,29 @@ class Recovery:
     async def _replay_orphans(self) -> dict[int, ReplayedPartition]:
         """Replay the partitions whose creation is missing from the catalogue."""
         catalogue = self._catalogue
-        return {
-            group: await replay_partition(source, is_queue=False)
-            for group, source in sorted(self._logs.items())
-            if catalogue.assignment(group) is None and not catalogue.group_is_deleted(group)
-        }
+        orphans = {}
+        for group, source in sorted(self._logs.items()):
+            if catalogue.assignment(group) is None and not catalogue.group_is_deleted(group):
+                if await holds_strings(source):
+                    self._orphan_strings = source
+                else:
+                    orphans[group] = await replay_partition(source, is_queue=False)
+        return orphans
+
+    async def _replay_strings(self, group: int, source: SurvivingLog | None) -> None:
+        state, lost = await replay_strings(source)
+        self._strings[group] = state, source
+        if source is None or source.has_gaps or lost:
+            self._warnings.append("Redis strings are damaged: some may be missing, or have older values.")
+        elif self._may_lag(group):
+            self._warnings.append("Redis strings may have older values.")
+
+    async def _adopt_strings(self, source: SurvivingLog) -> None:
+        self._catalogue.features_used = max(self._catalogue.features_used, PARITY_FEATURE)
+        self._apply(MoveStrings(False, [], 0))
+        topic = self._catalogue.topic(STRINGS_TOPIC)
+        assert topic is not None, "the topic was just created"
+        await self._replay_strings(topic.groups[0], source)
 
     def _may_lag(self, group: int) -> bool:
         """Return whether the group could have committed entries after the last one that a survivor has."""
@@ -317,10 +351,13 @@ class Recovery:
 
 
 async def _copy_batches(
-    writer: StoreWriter, group: int, partition: ReplayedPartition, on_copied: Callable[[int], None]
+    writer: StoreWriter,
+    group: int,
+    source: SurvivingLog | None,
+    live: Sequence[Range],
+    on_copied: Callable[[int], None],
 ) -> None:
     """Copy the batches that a partition still needs. Raises StorageDamaged if one has become unreadable."""
-    source, live = partition.source, list(partition.state.live_entries())
     if source is None:
         return
     copied: list[Range] = []

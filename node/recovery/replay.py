@@ -5,15 +5,16 @@ Every entry is applied, committed or not: a follower cannot know which of its la
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from cluster.catalogue.machine import Catalogue
 from node.coordinator.group_coordinator import CoordinatorState
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of
 from node.state.machine import PartitionState
-from node.structures.ranges import Range, extend
+from node.strings.state import KIND_STRING_COMMAND, KIND_VALUE, SNAPSHOT_MAGIC, StringState
+from node.structures.ranges import Range, RangeSet, extend
 from plait.wire.batch import read_header
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Entry, NewerVersion, run_steps
@@ -38,7 +39,7 @@ class SurvivingLog:
         state = self.store.state(self.log)
         return bytes(unwrap(state)[1]) if state is not None else None
 
-    async def entries(self, restored: bool) -> AsyncIterator[tuple[Entry, bool]]:
+    async def entries(self, restored: bool) -> AsyncGenerator[tuple[Entry, bool], None]:
         """Yield each entry with whether to apply it, which is not so if the `restored` snapshot includes it."""
         applied = self.log.snapshot_index if restored else 0
         self.has_gaps = False
@@ -48,7 +49,7 @@ class SurvivingLog:
                 if is_new:
                     self.has_gaps |= entry.index > applied + 1
                     applied = entry.index
-                if entry.kind in (KIND_BATCH, KIND_COMMANDS):
+                if entry.kind in (KIND_BATCH, KIND_COMMANDS, KIND_VALUE, KIND_STRING_COMMAND):
                     yield entry, is_new
         self.lacks_end = applied < self.log.last_index
         self.has_gaps |= self.lacks_end
@@ -129,6 +130,35 @@ async def replay_coordinator(source: SurvivingLog | None) -> CoordinatorState:
                 with source.applying(), suppress(PlaitError):
                     state.apply_command(entry.index, bytes(entry.payload))
     return state
+
+
+async def holds_strings(source: SurvivingLog) -> bool:
+    if (snapshot := source.snapshot()) is not None:
+        return snapshot.startswith(SNAPSHOT_MAGIC)
+    async with aclosing(source.entries(False)) as entries:
+        first = await anext(entries, None)
+    return first is not None and first[0].kind in (KIND_VALUE, KIND_STRING_COMMAND)
+
+
+async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]:
+    """Also return the number of strings that were removed because their values are unreadable."""
+    state, readable = StringState(), RangeSet()
+    if source is not None:
+        if (snapshot := source.snapshot()) is not None:
+            run_steps(state.restore(snapshot))()
+        index = 0 if snapshot is None else source.log.snapshot_index
+        async for entry, is_new in source.entries(snapshot is not None):
+            if entry.index > index + 1:
+                state.drop_staged()  # a command must not take the values of a lost one
+            index = max(index, entry.index)
+            if entry.kind == KIND_VALUE:
+                readable.add(entry.base_offset, entry.base_offset + entry.record_count - 1)
+                if is_new:
+                    state.apply_value(entry.base_offset, entry.record_count)
+            elif is_new:
+                with source.applying(), suppress(PlaitError):
+                    state.apply_command(entry.index, bytes(entry.payload))
+    return state, state.discard_unreadable(readable)
 
 
 async def replay_catalogue(source: SurvivingLog, *, stop_at_gap: bool) -> Catalogue:

@@ -7,13 +7,15 @@ remote calls are encoded.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
 from msgspec import msgpack
 
 from node.coordinator.group_coordinator import Coordinator
+from node.groups.command_replica import linearizable_read as linearizable_read
 from node.partition.actor import Partition
+from node.strings.replica import StringReplica
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
 from plait.wire.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
@@ -37,6 +39,9 @@ class LocalReplicas(Protocol):
 
     def coordinator(self, group: int) -> Coordinator | None:
         """Return this node's replica of a coordinator partition, if any."""
+
+    def strings(self, group: int) -> StringReplica | None:
+        """Return this node's replica of the strings, if it has one and `group` is theirs."""
 
 
 class Rpc(Protocol[T]):
@@ -164,23 +169,6 @@ class TypedRpc(CoordinatorRpc[T]):
     def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
         result: T = msgpack.decode(payload, type=cls.RESULT)
         return result
-
-
-def linearizable_read(confirmed: Promise[int], read: Callable[[], T]) -> Promise[T]:
-    """Call `read` once ReadIndex has confirmed that the local state is current."""
-    result: Promise[T] = Promise()
-
-    def on_result(done: Promise[int]) -> None:
-        if done.error is not None:
-            result.reject(done.error)
-            return
-        try:
-            result.resolve(read())
-        except PlaitError as error:  # for example, offsets that an open transaction has staged
-            result.reject(error)
-
-    confirmed.then(on_result)
-    return result
 
 
 def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:

@@ -17,6 +17,7 @@ from node.rpc import (
     stream_idempotence,
     stream_references,
     streams,
+    strings,
     topic_logs,
     transactions,
 )
@@ -60,6 +61,7 @@ _TYPES: tuple[type[Rpc[Any]], ...] = (
     *kafka_groups.RPCS,
     *stream_groups.RPCS,
     *streams.RPCS,
+    *strings.RPCS,
     stream_references.DeleteReferencedRpc,
     stream_idempotence.ConfigureIdempotenceRpc,
     stream_idempotence.DescribeIdempotenceRpc,

@@ -4,19 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from node.state.pending_entries import PendingEntries, PendingEntry
 from node.state.request_results import RequestResults
 from replication.machine.interface import Steps
 from replication.machine.snapshot_rows import CHUNK_ROWS, unpack_rows
 
-GROUPS_MAX = 1_000
-"""Maximum groups of one stream."""
-CONSUMERS_MAX = 10_000
-"""Maximum consumers of one group."""
-PENDING_MAX = 1_000_000
-"""Maximum pending entries of one group."""
+
+class GroupLimits(NamedTuple):
+    """The leader puts them in each command. The defaults are those below feature level 7."""
+
+    groups: int = 1_000
+    """Of one stream."""
+    consumers: int = 10_000
+    pending: int = 1_000_000
+    """Of one group."""
+
+
+LIMITS = GroupLimits(100_000, 1_000_000, 100_000_000)
+"""They hold while the leader has memory to spare, and the defaults otherwise."""
 NAME_BYTES_MAX = 512
 """Maximum length of a group or consumer name."""
 COMMAND_ENTRIES_MAX = 10_000

@@ -230,6 +230,13 @@ class RangeSet:
         elif block:
             self._starts[block] = edges[0]
 
+    def frozen(self) -> Ranges:
+        """Return a copy that later changes do not affect."""
+        edges = array("q")
+        for block in self._blocks:
+            edges.fromlist(block)
+        return Ranges(edges)
+
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
         return [self._blocks, self._starts]

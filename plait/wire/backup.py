@@ -6,9 +6,11 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from plait.wire.fields import NAME, U31, Layout
+from plait.wire.fields import NAME, U31, Layout, boolean, text
 from plait.wire.requests import Request, request
 
+STRINGS_TOPIC = "plait.strings"
+"""The internal topic whose one Raft group stores Redis strings from feature level 7."""
 MARKER_PREFIX = "restore-in-progress-"
 """With a backup's id, names the topic that exists while that backup is being restored."""
 _MARKER = re.compile(MARKER_PREFIX + "[0-9a-f]{16}")
@@ -23,6 +25,9 @@ class BackupDefinitions(Request):
     """The response's field lists the partitions without a majority, as [name, partition, nodes that are down]."""
 
     KIND = 170
+    OMIT_LAST_IF = True
+    with_strings: bool = True
+    """Whether the entries include Redis strings. BackupStrings can list more of them."""
 
 
 @dataclass(slots=True)
@@ -39,8 +44,18 @@ class RestoreEntry(Request):
     KIND = 172
 
 
+@dataclass(slots=True)
+class BackupStrings(Request):
+    """List a page of Redis strings. The response has the next request's fields, with -1 after the last."""
+
+    KIND = 173
+    bucket: int
+    after: str
+
+
 LAYOUTS: tuple[Layout[Any], ...] = (
-    request("BACKUP_DEFINITIONS", BackupDefinitions),
+    request("BACKUP_DEFINITIONS", BackupDefinitions, boolean),
     request("BACKUP_OFFSETS", BackupOffsets, U31, NAME),
     request("RESTORE_ENTRY", RestoreEntry),
+    request("BACKUP_STRINGS", BackupStrings, U31, text(1_024)),
 )

@@ -168,6 +168,23 @@ class RedisLoad(Load):
                     self._read(client, f"stream-{copy}", start)
 
 
+class StringLoad(Load):
+    """The strings move from the catalogue to their own Raft group when the last node is upgraded."""
+
+    errors = (redis.RedisError,)
+
+    def step(self, address: str, copy: int, number: int) -> None:
+        with redis_client(address) as client:
+            client.set(f"result-{number}", f"{number:0{copy * 100}}", ex=3_600)
+            self.confirmed.append(str(number))
+
+    def drain(self) -> None:
+        with redis_client(self.addresses[0]) as client:
+            client.incr("counter")
+            keys = list(client.scan_iter("result-*"))
+            self.received = [str(int(client.get(key))) for key in keys if client.ttl(key) > 0]
+
+
 class KafkaLoad(Load):
     """One idempotent producer overwrites the keys of a compacted topic, and adds keys that it writes only once."""
 

@@ -8,7 +8,7 @@ from threading import Event
 import pika
 import pytest
 
-from tests.compat.gateway_load import COPIES, AmqpLoad, KafkaLoad, RedisLoad, SqsLoad, amqp
+from tests.compat.gateway_load import COPIES, AmqpLoad, KafkaLoad, RedisLoad, SqsLoad, StringLoad, amqp
 from tests.compat.processes import CURRENT, Broker, extract_release, wait_until
 from tests.compat.scenario import client_of
 from tests.compat.test_mixed_versions import is_ready, wait_until_replicated
@@ -22,11 +22,12 @@ LEVEL_6, LEVEL_7 = ([b"1", b"2"], 1), ([b"2", b"1"], 2)
 @pytest.mark.verify
 def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path):
     release, stop = extract_release(tmp_path_factory.mktemp("release"), "e57d41de"), Event()
-    with three_nodes(release, tmp_path, *LOADS) as brokers, ThreadPoolExecutor(len(LOADS)) as threads:
+    with three_nodes(release, tmp_path, *LOADS) as brokers, ThreadPoolExecutor(len(LOADS) + 1) as threads:
         for broker in brokers:
             broker.ready()
         wait_until_replicated(brokers[0])
         loads = [kind([broker.ready()[protocol] for broker in brokers]) for protocol, kind in LOADS.items()]
+        loads.append(StringLoad([broker.ready()["redis"] for broker in brokers]))
         with amqp(brokers[0].ready()["amqp"]) as connection:
             connection.channel().queue_declare(
                 "probe", durable=True, arguments={"x-max-priority": 255, "x-max-length": 2}

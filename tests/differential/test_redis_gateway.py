@@ -142,9 +142,39 @@ def overlapping_commands(rng: random.Random) -> list[Command]:
     return commands + [(name, key, *rest) for key in keys for name, *rest in checks]
 
 
+def string_commands(rng: random.Random) -> list[Command]:
+    commands = []
+    for n in range(1, 200):
+        key, other, at = rng.choice("abc"), rng.choice("abc"), f"400000{rng.randint(1, 9)}000"
+        value = rng.choice(["1", "-7", "0.5", "007", "x" * 100, str(2**63 - 1), str(-(2**63)), "inf", "1e2"])
+        option = rng.choice(
+            ["", "NX", "XX", "GET", "NX GET", "KEEPTTL", f"EXAT {at}", "PXAT 1", "PERSIST", "EX 0"]
+        )
+        small = rng.choice(["0.25", "-3", "x", "inf"])
+        choices = [
+            *(
+                f"{name} {key}"
+                for name in ["GET", "GETDEL", "STRLEN", "INCR", "DECR", "TYPE", "PERSIST", "EXPIRETIME", "XLEN"]
+            ),
+            *(f"{name} {key} {value}" for name in ["SET", "SETNX", "INCRBY", "DECRBY"]),
+            *(f"{name} {key} {other}" for name in ["MGET", "DEL", "EXISTS"]),
+            *(f"{name} {key} {value} {other} 2" for name in ["MSET", "MSETNX"]),
+            *[f"SET {key} {value} {option}"] * 4,
+            f"GETEX {key} {option}",
+            f"INCRBYFLOAT float {small}",
+            f"EXPIREAT {key} {at} {rng.choice(['', '', 'NX', 'XX', 'GT', 'LT'])}",
+            f"XADD {key} {n}-0 n 1",
+            f"PUBLISH {key} m",
+            "DBSIZE",
+        ]
+        commands.append(tuple(rng.choice(choices).split()))
+    return commands
+
+
+@pytest.mark.parametrize("generate", [overlapping_commands, string_commands])
 @pytest.mark.parametrize("seed", range(HISTORIES or 15))
-def test_pipelines_match_redis(connections, seed):
-    commands = overlapping_commands(random.Random(seed))
+def test_pipelines_match_redis(connections, seed, generate):
+    commands = generate(random.Random(seed))
     sent = [("HELLO", "2"), ("FLUSHALL",), *([("MULTI",), *commands, ("EXEC",)] if seed % 2 else commands)]
     expected, actual = (connection.pipeline(sent)[2:] for connection in connections)
     if seed % 2:

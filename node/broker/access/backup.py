@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
-from node.broker.backup import Definitions, OffsetsPage
+from node.broker.backup import Definitions, Page
 from replication.runtime.actor import Promise
 
 
@@ -15,13 +15,17 @@ class SessionBackup:
         self._broker = broker
         self._guard = guard
 
-    def definitions(self) -> Promise[Definitions]:
+    def definitions(self, with_strings: bool) -> Promise[Definitions]:
         self._guard.administer("back up or restore the cluster")
-        return self._broker.backup.definitions()
+        return self._broker.backup.definitions(with_strings)
 
-    def offsets(self, coordinator: int, after: str) -> Promise[OffsetsPage]:
+    def offsets(self, coordinator: int, after: str) -> Promise[Page]:
         self._guard.require_administrator("back up the cluster")
         return self._broker.backup.offsets(coordinator, after)
+
+    def strings(self, bucket: int, after: str) -> Promise[Page]:
+        self._guard.require_administrator("back up the cluster")
+        return self._broker.backup.strings(bucket, after)
 
     def restore(self, entry: bytes) -> Promise[None]:
         self._guard.require_administrator("restore a backup")

@@ -1,11 +1,11 @@
-"""A session's Redis keys. `node/broker/keys.py` documents the operations.
+"""A session's Redis keys. `node/broker/keys.py` and `strings.py` document the operations.
 
 Strings need the read and write permissions of their names. Creating, deleting or expiring a topic needs configure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -15,7 +15,8 @@ from node.broker.access.control import RIGHTS, Right
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.keys import KeyState
-from node.broker.requests import map_result
+from node.broker.requests import map_result, spawn_request
+from node.strings.operations import Operation, Outcomes
 from replication.runtime.actor import Promise
 
 
@@ -24,29 +25,59 @@ class SessionKeys:
         self._broker = broker
         self._guard = guard
 
-    def refresh(self) -> Promise[None]:
+    async def refresh(self) -> None:
         self._guard.require_login()
-        return self._broker.keys.refresh()
+        await self._broker.keys.refresh()
 
     async def wait_for_change(self) -> None:
         await self._broker.keys.changed.wait()
 
     def peek(self, name: str) -> KeyState | None:
-        """Look up a name on which the user has any right. A string's value is left empty; see `value`."""
-        return _without_value(self._broker.keys.peek(self._guard.visible_key(name)))
+        """Look up a topic or queue on which the user has any right."""
+        return self._broker.keys.peek(self._guard.visible_key(name))
 
-    def value(self, name: str) -> bytes | None:
-        state = self._broker.keys.peek(self._guard.key("read", name))
-        return None if state is None else state.value
-
-    def local_keys(self) -> Iterator[tuple[str, KeyState]]:
-        """Iterate over the names on which the user has any right, like `peek`. The caller may pause."""
+    def topics_from(self, topic_id: int) -> Iterator[tuple[str, KeyState]]:
+        """Iterate over the topics on which the user has any right, in id order. The caller may pause."""
         guard = self._guard
         guard.require_login()
-        for key in self._broker.keys.local_names():
-            is_visible = guard.names.has(key) and guard.is_granted(key, *RIGHTS)
-            if is_visible and (state := _without_value(self._broker.keys.peek(key))):
-                yield guard.names.unqualify(key), state
+        for topic in self._broker.keys.topics_from(topic_id):
+            is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, *RIGHTS)
+            if is_visible and (state := self._broker.keys.peek(topic.name)):
+                yield guard.names.unqualify(topic.name), state
+
+    @property
+    def is_unrestricted(self) -> bool:
+        return self._guard.unrestricted
+
+    def check(self, operation: Operation) -> None:
+        """Raise the PlaitError with which `run` refuses an operation on strings."""
+        guard, action = self._guard, operation.action
+        reads = (
+            action in ("get", "add", "add_float") or operation.wants_previous or "equal" in operation.conditions
+        )
+        for name in () if guard.unrestricted else operation.names:
+            key = guard.visible_key(name) if action == "stat" else guard.names.qualify(name)
+            if action not in ("get", "stat"):
+                guard.require("write", key)
+            if reads:
+                guard.require("read", key)
+        self._broker.strings.check(operation)
+
+    async def run(self, operations: Sequence[Operation]) -> Outcomes:
+        for each in operations:
+            self.check(each)
+        return await self._broker.strings.run(operations)
+
+    async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
+        """List one page of the strings on which the user has any right."""
+        guard = self._guard
+        guard.require_login()
+        cursor, names = await self._broker.strings.scan(cursor, count)
+        return cursor, [name for name in names if guard.is_granted(guard.names.qualify(name), *RIGHTS)]
+
+    async def count(self, database: int) -> int:
+        self._guard.require_administrator("count all strings")
+        return await self._broker.strings.count(database)
 
     def require(self, right: Right, name: str) -> None:
         """Raise PermissionDenied unless the user has `right`, so that a command can check all its keys first."""
@@ -61,20 +92,14 @@ class SessionKeys:
         key = self._guard.key("configure", name)
         topic = self._guard.catalogue.topic(key)
         if topic is None or topic.topic_id != topic_id:
-            return map_result(self.refresh(), lambda _: False)  # waits until the other nodes know too
+            refreshed = spawn_request(self._broker.tasks, "keys-refresh", self.refresh())
+            return map_result(refreshed, lambda _: False)  # waits until the other nodes know too
         self._guard.log("delete", key)
         return self._broker.keys.delete_topic(topic)
 
     def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
-        guard = self._guard
-        keys = [guard.key("configure" if command.topic_id else "write", name) for name in command.names]
-        if command.wants_previous or "equal" in command.conditions:
-            for key in keys:
-                guard.require("read", key)
-        if command.topic_id:
-            guard.log("change expiry", keys[0])
-        return self._broker.keys.change(replace(command, names=keys))
-
-
-def _without_value(state: KeyState | None) -> KeyState | None:
-    return replace(state, value=b"") if state is not None and state.value else state
+        """Change a topic's deadline."""
+        assert command.topic_id, "strings are changed with `run`"
+        key = self._guard.key("configure", command.names[0])
+        self._guard.log("change expiry", key)
+        return self._broker.keys.change(replace(command, names=[key]))

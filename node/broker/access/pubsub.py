@@ -14,7 +14,7 @@ from node.broker.requests import map_result
 from plait.wire.errors import LimitReached
 from replication.runtime.actor import Promise
 
-SUBSCRIPTIONS_MAX = 65_536
+SUBSCRIPTIONS_MAX = 1_000_000
 """Maximum subscriptions of each kind that one client may have."""
 
 

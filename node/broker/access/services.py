@@ -30,6 +30,7 @@ from node.broker.reader import Reader
 from node.broker.receiver import Receiver
 from node.broker.stream_groups import StreamGroupService
 from node.broker.streams import Streams
+from node.broker.strings import StringService
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.topic_logs import TopicLogs
 from node.broker.topology import Topology
@@ -75,6 +76,7 @@ class Services(Protocol):
     replies: DirectReplies
     stream_groups: StreamGroupService
     streams: Streams
+    strings: StringService
     subscriptions: TopicSubscriptions
     topology: Topology
     transactions: BrokerTransactions

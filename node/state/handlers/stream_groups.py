@@ -16,9 +16,7 @@ from node.state.handlers.interface import State
 from node.state.pending_entries import PendingEntry
 from node.state.stream_groups import (
     COMMAND_ENTRIES_MAX,
-    CONSUMERS_MAX,
-    GROUPS_MAX,
-    PENDING_MAX,
+    GroupLimits,
     StreamConsumer,
     StreamGroup,
 )
@@ -73,6 +71,7 @@ class _Call:
     state: State
     name: bytes
     now_ms: int
+    limits: GroupLimits
 
     @property
     def group(self) -> StreamGroup:
@@ -85,7 +84,7 @@ class _Call:
         """Find or create a consumer, and mark it as seen."""
         consumers = self.group.consumers
         if name not in consumers:
-            if len(consumers) >= CONSUMERS_MAX:
+            if len(consumers) >= self.limits.consumers:
                 raise _Refused(Status.TOO_MANY_CONSUMERS)
             consumers[name] = StreamConsumer(self.now_ms)
         consumers[name].seen_ms = self.now_ms
@@ -93,7 +92,8 @@ class _Call:
 
     def require_room(self, pairs: Pairs) -> None:
         pending = self.group.pending
-        if len(pending) + sum(entry_id not in pending for entry_id, _ in pairs) > PENDING_MAX:
+        added = sum(entry_id not in pending for entry_id, _ in pairs)
+        if added and len(pending) + added > self.limits.pending:
             raise _Refused(Status.TOO_MANY_PENDING)
 
     def wake_readers(self) -> None:
@@ -101,7 +101,14 @@ class _Call:
 
 
 def apply(
-    state: State, _: int, now_ms: int, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]
+    state: State,
+    _: int,
+    now_ms: int,
+    request: Sequence[int],
+    operation: int,
+    name: bytes,
+    arguments: list[Any],
+    limits: Sequence[int] = (),
 ) -> list[Any]:
     if operation not in _OPERATIONS:
         raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")
@@ -109,7 +116,7 @@ def apply(
     if results.may_be_applied(request_id):
         return results.result(request_id) or [Status.FORGOTTEN, None]
     try:
-        result = [Status.OK, _OPERATIONS[operation](_Call(state, name, now_ms), *arguments)]
+        result = [Status.OK, _OPERATIONS[operation](_Call(state, name, now_ms, GroupLimits(*limits)), *arguments)]
     except _Refused as refused:
         return [refused.status, None]
     results.record(request_id, result, now_ms)
@@ -121,7 +128,7 @@ def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
     groups = call.state.stream_groups.groups
     if call.name in groups:
         return False
-    if len(groups) >= GROUPS_MAX:
+    if len(groups) >= call.limits.groups:
         raise _Refused(Status.TOO_MANY_GROUPS)
     groups[call.name] = StreamGroup(0, None)
     set_id(call, last_id, entries_read)

@@ -22,12 +22,13 @@ from plait.cli.backup.directory import (
     new_backup,
     write_item,
 )
-from plait.cli.backup.entries import list_definitions, list_offsets, unfinished_restore
+from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
 from plait.cli.backup.order import sources_first
 from plait.cli.common.output import Progress
 from plait.client.connection import Connection
 from plait.client.partition_transfer import ExportInterrupted, PartitionExport
 from plait.version import __version__
+from plait.wire.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings
 from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable
 from plait.wire.pinning import PinnedName
 
@@ -38,18 +39,18 @@ PARTITION_ATTEMPTS = 10
 async def create_backup(connection: Connection, directory: Path, *, skip_unavailable: bool) -> Manifest:
     """Raises PlaitError or OSError, and then leaves no files."""
     started, cluster_id = _now(), connection.cluster_id
-    definitions, unavailable = await list_definitions(connection)
+    definitions, unavailable, is_paged = await list_definitions(connection)
     if backup_id := unfinished_restore(definitions):
         raise InUse(f"the restore of backup {backup_id} into this cluster is incomplete; finish it first")
     topics = sources_first(definitions)
-    names = {each["name"] for each in topics}
+    names = {STRINGS_TOPIC, *(each["name"] for each in topics)}
     copier = _Copier(connection, cluster_id, skip_unavailable)
     copier.omit([each for each in unavailable if each.name in names])
     with new_backup(directory):
         counts: Counter[str] = Counter()
         # Offsets come before messages, so that no offset is past the end of its partition.
         with (directory / OFFSETS).open("wb") as file:
-            async for entry in list_offsets(connection):
+            async for entry in list_pages(connection, BackupOffsets):
                 write_item(file, entry)
                 counts["offsets"] += len(entry["offsets"])
         with (directory / MESSAGES).open("wb") as file:
@@ -59,6 +60,10 @@ async def create_backup(connection: Connection, directory: Path, *, skip_unavail
                 if _topic_of(entry) not in deleted:
                     write_item(file, entry)
                     counts[entry["type"]] += 1
+            if is_paged and (STRINGS_TOPIC, 0) not in copier.omitted:
+                async for entry in list_pages(connection, BackupStrings):
+                    write_item(file, entry)
+                    counts["string"] += 1
         counts["message"] = sum(each.messages for each in sections)
         omitted = [each for each in copier.omitted.values() if each.name not in deleted]
         manifest = Manifest(
@@ -112,7 +117,7 @@ class _Copier:
                 sections.append(await _copy_partition(self._connection, name, pinned, number, file, progress))
             except (TimedOut, Unavailable, OutcomeUnknown):
                 file.truncate(file.seek(start_bytes))
-                _, unavailable = await list_definitions(self._connection)  # raises if the whole cluster is down
+                _, unavailable, _ = await list_definitions(self._connection)  # raises if the whole cluster is down
                 found = (each for each in unavailable if (each.name, each.partition) == (name, number))
                 self.omit([next(found, Omitted(name, number, []))])
         return sections

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from functools import partial
 from io import BufferedReader, BytesIO
 
@@ -10,21 +10,34 @@ import cbor2
 
 from plait.cli.backup.directory import Entry, Omitted, read_items
 from plait.client.connection import Connection
-from plait.wire.backup import MARKER_PREFIX, BackupDefinitions, BackupOffsets, RestoreEntry, is_restore_marker
+from plait.wire.backup import (
+    MARKER_PREFIX,
+    BackupDefinitions,
+    BackupOffsets,
+    BackupStrings,
+    RestoreEntry,
+    is_restore_marker,
+)
+from plait.wire.errors import BadRequest
 from plait.wire.messages import Empty, Ok
 
 
-async def list_definitions(connection: Connection) -> tuple[list[Entry], list[Omitted]]:
-    """Return the definitions, and the partitions that have no majority."""
-    response = await connection.request(lambda: BackupDefinitions(0), Ok)
-    return _decode(response), [Omitted(*each) for each in response.fields[0]]
+async def list_definitions(connection: Connection) -> tuple[list[Entry], list[Omitted], bool]:
+    """Return the definitions, the partitions that have no majority, and whether strings are listed separately."""
+    try:
+        response, is_paged = await connection.request(lambda: BackupDefinitions(0, False), Ok), True
+    except BadRequest:  # version 0.1.0 has no such field, and its strings fit in the definitions
+        response, is_paged = await connection.request(lambda: BackupDefinitions(0), Ok), False
+    return _decode(response), [Omitted(*each) for each in response.fields[0]], is_paged
 
 
-async def list_offsets(connection: Connection) -> AsyncIterator[Entry]:
-    coordinator, after = 0, ""
-    while coordinator >= 0:
-        response = await connection.request(partial(BackupOffsets, 0, coordinator, after), Ok)
-        coordinator, after = response.fields
+async def list_pages(
+    connection: Connection, kind: type[BackupOffsets | BackupStrings]
+) -> AsyncGenerator[Entry, None]:
+    part, after = 0, ""
+    while part >= 0:
+        response = await connection.request(partial(kind, 0, part, after), Ok)
+        part, after = response.fields
         for entry in _decode(response):
             yield entry
 

@@ -31,8 +31,12 @@ class RecordLimit:
 
 def needed_limits(directory: Path, manifest: Manifest) -> list[RecordLimit]:
     """Return the limits that the backup needs, largest first."""
-    needed = []
+    needed, string_bytes = [], MAX_RECORD_BYTES
     for entry in read_entries(directory, DEFINITIONS):
+        if entry["type"] == "string" and len(entry["value"]) > string_bytes:
+            string_bytes = len(entry["value"])
+            cause = f"string {entry['name']!r} has {string_bytes:,} bytes"
+            needed.append(RecordLimit(string_bytes, "max_record_bytes", cause))
         if (size_bytes := entry.get("settings", {}).get("max_record_bytes") or 0) > 0:
             cause = f"{entry['type']} {entry['name']!r} has max_record_bytes={size_bytes:,}"
             needed.append(RecordLimit(size_bytes, "max_record_bytes", cause))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import groupby
 from pathlib import Path
@@ -22,16 +22,18 @@ from plait.cli.backup.directory import (
     read_entries,
     read_pages,
 )
-from plait.cli.backup.entries import list_definitions, restore_entry, unfinished_restore
+from plait.cli.backup.entries import list_definitions, list_pages, restore_entry, unfinished_restore
 from plait.cli.backup.record_limit import RecordLimit, first_unmet
 from plait.cli.common.output import Progress
 from plait.client.partition_transfer import import_page
-from plait.wire.backup import MARKER_PREFIX
+from plait.wire.backup import MARKER_PREFIX, BackupStrings
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, StaleGeneration
 from plait.wire.messages import Change, Delete, Described, Empty
 
 T = TypeVar("T")
 REQUESTS_IN_FLIGHT = 16
+STRINGS_BATCH_BYTES = 256 << 10
+STRING_OVERHEAD_BYTES = 256
 PARTITIONS_IN_FLIGHT = 4
 SMALL_PARTITION_BYTES = 64 << 10
 """Up to this size, an import mostly waits for disk syncs, which concurrent imports share."""
@@ -54,7 +56,10 @@ class Restore:
     async def run(self, client: Client) -> None:
         """Raises InUse or BadRequest before it writes anything, or any PlaitError afterwards."""
         connection = self._connection = client._connection
-        existing, _ = await list_definitions(connection)
+        existing, _, is_paged = await list_definitions(connection)
+        if is_paged:
+            async with aclosing(list_pages(connection, BackupStrings)) as first:
+                existing += filter(None, [await anext(first, None)])
         self._check_target(existing, client.user)
         self._check_limits()
         own = {(each["type"], each["name"]) for each in existing if each["type"] in ("user", "setting")}
@@ -64,7 +69,7 @@ class Restore:
                 self.kept += [] if entry in existing else [entry]
             elif _is_late(entry):
                 late.append(entry)
-            elif entry["type"] != "authentication":
+            elif entry["type"] not in ("authentication", "string"):
                 early.append(entry)
             if entry["type"] in ("queue", "topic"):
                 # An unused queue must not expire during the restore.
@@ -74,6 +79,8 @@ class Restore:
         self.has_written = True
         await restore_entry(connection, {"type": "topic", "name": marker, "settings": {}, "id": 0})
         await self._restore_entries("definitions", early, len(early))
+        strings = (each for each in read_entries(self._directory, DEFINITIONS) if each["type"] == "string")
+        await self._restore_entries("strings", _in_batches(strings) if is_paged else strings, None)
         await self._restore_messages()
         await self._restore_entries("offsets", self._offsets(topics), None)
         for name, expires_ms in topics.items():
@@ -158,6 +165,19 @@ class Restore:
             await _for_each_section(sections, hold)
         with Progress("messages", sum(each.size_bytes for each in sections), "bytes") as progress:
             await _for_each_section(sections, load)
+
+
+def _in_batches(strings: Iterable[Entry]) -> Iterator[Entry]:
+    batch: list[Entry] = []
+    size_bytes = 0
+    for entry in strings:
+        size_bytes += len(entry["name"]) + len(entry["value"]) + STRING_OVERHEAD_BYTES
+        if batch and size_bytes > STRINGS_BATCH_BYTES:
+            yield {"type": "strings", "entries": batch}
+            batch, size_bytes = [], len(entry["value"])
+        batch.append(entry)
+    if batch:
+        yield {"type": "strings", "entries": batch}
 
 
 def _is_content(entry: Entry, user: str) -> bool:

@@ -59,11 +59,11 @@ def test_any_bytes_are_a_key_and_databases_are_separate(broker):
 
 
 def test_oversized_key_and_value_are_refused(client, key):
-    with pytest.raises(ResponseError, match="at most 255"):
-        client.set("k" * 1000, "a")
-    assert (client.get("k" * 1000), client.getdel("k" * 1000)) == (None, None)
-    with pytest.raises(ResponseError, match="at most 262,144 bytes"):
-        client.set(key, bytes(262_145))
+    with pytest.raises(ResponseError, match="at most 1,024"):
+        client.set("k" * 1025, "a")
+    assert (client.get("k" * 1025), client.getdel("k" * 1025)) == (None, None)
+    with pytest.raises(ResponseError, match="at most 17,825,792 bytes"):
+        client.set(key, bytes((17 << 20) + 1))
 
 
 def test_lock(client, key):

@@ -61,7 +61,7 @@ def test_subscriber_that_does_not_read_is_disconnected(client, key):
         assert delivered[:8] == [1] * 8
         assert delivered[-1] == 0
     with pytest.raises(redis.ResponseError, match="over the limit"):
-        client.publish(key, bytes((8 << 20) + 1))
+        client.publish(key, bytes((32 << 20) + 1))
 
 
 @pytest.mark.verify

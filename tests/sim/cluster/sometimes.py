@@ -137,6 +137,7 @@ QUEUE_STATES = (
 )
 """Of the layer of queues."""
 GATEWAY_STATES = (
+    "string replaced",
     "leader changed",
     "snapshot installed",
     "log truncated",

@@ -61,6 +61,7 @@ class Workload:
     """Topics and queues with one partition each, the programs that use them, and the checks."""
 
     clients_per_node = 2
+    is_prepared = False
 
     def __init__(self, world: GatewayWorld) -> None:
         self.random = Random(f"{world.plan.seed} workload")
@@ -70,6 +71,10 @@ class Workload:
         self.logs: dict[str, PartitionLog] = {}
         self.cluster_settings: dict[str, Any] = {}
         self.settings: dict[str, dict[str, Any]] = {}
+
+    @property
+    def acknowledged(self) -> int:
+        return sum(len(log.values) for log in self.logs.values())
 
     def declare(self, name: str, settings: dict[str, Any], *, is_queue: bool = True) -> PartitionLog:
         """Add a queue or topic, and check that it stores each client's messages once and in order."""
@@ -85,6 +90,9 @@ class Workload:
 
         log.on_record = check_order
         return log
+
+    async def prepare(self, broker: Broker) -> None:
+        """Set up what `declare` does not, before the faults begin."""
 
     async def run(self, client: Client) -> None:
         """Work until the faults are healed, and then wait for every outcome."""

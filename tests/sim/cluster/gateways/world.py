@@ -21,10 +21,17 @@ from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.publishing import Fanout, Lanes
+from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan
 
-WORKLOADS = {"fanout": Fanout, "lanes": Lanes, "length limits": LengthLimits, "visibility": Visibility}
+WORKLOADS = {
+    "fanout": Fanout,
+    "lanes": Lanes,
+    "length limits": LengthLimits,
+    "visibility": Visibility,
+    "strings": Strings,
+}
 
 
 class GatewayWorld(BrokerWorld):
@@ -43,7 +50,7 @@ class GatewayWorld(BrokerWorld):
 
     @property
     def acknowledged(self) -> int:
-        return sum(len(log.values) for log in self.load.logs.values())
+        return self.load.acknowledged
 
     async def live(self) -> None:
         await until(lambda: len(self.lives()) == len(self.boxes))
@@ -53,6 +60,7 @@ class GatewayWorld(BrokerWorld):
             await broker.admin.create(
                 "queue" if self.load.logs[name].state.is_queue else "topic", name, settings
             ).wait()
+        await self.load.prepare(broker)
         await super().live()
 
     def ending(self) -> Ending:

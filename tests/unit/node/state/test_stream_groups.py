@@ -6,7 +6,6 @@ import pytest
 
 from node.records.entries import Command
 from node.state import request_results
-from node.state.handlers import stream_groups
 from node.state.handlers.stream_groups import Operation, Status
 from node.state.machine import PartitionState
 from replication.machine.interface import run_steps
@@ -22,6 +21,8 @@ def pairs(ids):
 
 
 class Replica:
+    limits = ()
+
     def __init__(self):
         self.state, self.index = PartitionState(is_queue=False), 1
         self.state.apply(batch_entry(1, 0, *[b"x"] * ENTRIES))
@@ -31,7 +32,7 @@ class Replica:
         return self.state.apply(command_entry(self.index, now_ms, command))[0]
 
     def run(self, request, operation, *arguments):
-        return self.apply([Command.STREAM_GROUP, [NODE, request], operation, b"g", list(arguments)])
+        return self.apply([Command.STREAM_GROUP, [NODE, request], operation, b"g", list(arguments), *self.limits])
 
     def read(self, request, after_id, count):
         new = pairs(range(after_id + 1, after_id + count + 1))
@@ -107,8 +108,8 @@ def test_retry_of_a_forgotten_request_is_not_applied(replica, monkeypatch, limit
     assert replica.state.stream_groups.groups[b"g"].last_id == 2
 
 
-def test_full_pending_list_refuses_reads_until_an_ack(replica, monkeypatch):
-    monkeypatch.setattr(stream_groups, "PENDING_MAX", 2)
+def test_full_pending_list_refuses_reads_until_an_ack(replica):
+    replica.limits = [[1, 1, 2]]
     replica.read(2, 0, 2)
     assert replica.read(3, 2, 1) == [Status.TOO_MANY_PENDING, None]
     replica.run(4, Operation.ACK, [1])

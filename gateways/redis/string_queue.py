@@ -1,0 +1,135 @@
+"""Sends a connection's commands on strings in order, as many in one request as have arrived."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from itertools import islice
+from typing import NamedTuple
+
+from gateways.redis.errors import NOT_AN_INTEGER, RedisError
+from gateways.redis.keys import Keys, wrong_type
+from gateways.redis.overlap import complete
+from gateways.redis.replies import Reply
+from gateways.redis.session import Request, Session
+from node.broker.strings import NAMES_MAX, REPLY_BYTES_MAX, Operation, Outcome, first_page
+from plait.wire.errors import PlaitError, StorageFull
+from replication.runtime.actor import Promise
+
+COMMANDS_PER_REQUEST = 500
+_REFUSALS = {
+    "not_integer": NOT_AN_INTEGER,
+    "overflow": "ERR increment or decrement would overflow",
+    "not_float": "ERR value is not a valid float",
+    "not_finite": "ERR increment would produce NaN or Infinity",
+    "too_large": f"ERR the reply would exceed {REPLY_BYTES_MAX} bytes; ask for fewer keys",
+}
+
+ToReply = Callable[[Outcome, int], Reply]
+"""Takes the outcome, and the time at which the operation ran."""
+Alone = Callable[[], Awaitable[Reply]]
+
+
+class _Waiting(NamedTuple):
+    request: Request
+    operation: Operation
+    to_reply: ToReply
+    alone: Alone | None
+    reply: Promise[Reply]
+
+
+def submit(
+    request: Request, operation: Operation, to_reply: ToReply, alone: Alone | None = None
+) -> Promise[Reply]:
+    """Queue an operation. `alone`, or else WRONGTYPE, replaces one that names a topic or very many keys."""
+    waiting = _Waiting(request, operation, to_reply, alone, Promise())
+    request.session.state(_StringQueue).add(waiting)
+    return waiting.reply
+
+
+async def run_now(request: Request, operation: Operation) -> Outcome:
+    """Run an operation for an `Alone` function. One with very many keys is split, and is then not atomic."""
+    total = Outcome(0)
+    for start in range(0, len(operation.names), NAMES_MAX):
+        part = operation.part(start, start + NAMES_MAX)
+        outcome = _checked((await request.broker.keys.run([part])).items[0])
+        total.matched += outcome.matched
+        total.values += outcome.values
+        if sum(len(each.data) for each in total.values if each) > REPLY_BYTES_MAX:
+            raise RedisError(_REFUSALS["too_large"])
+    return total
+
+
+def _checked(outcome: Outcome) -> Outcome:
+    if outcome.refusal:
+        raise RedisError(_REFUSALS[outcome.refusal])
+    return outcome
+
+
+class _StringQueue:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._waiting: deque[_Waiting] = deque()
+        self._is_running = False
+
+    def add(self, waiting: _Waiting) -> None:
+        self._waiting.append(waiting)
+        if not self._is_running:
+            self._is_running = True
+            self._session.node.tasks.spawn("redis strings", self._run)
+
+    async def _run(self) -> None:
+        while self._waiting:
+            if self._waiting[0].request.may_block:
+                await self._session.wait_for_reader()
+            batch = list(islice(self._waiting, COMMANDS_PER_REQUEST))
+            try:
+                await Keys(self._session).refresh()
+                batch = self._together(batch)
+                await (self._send(batch) if batch else self._run_alone(self._waiting[0]))
+            except Exception as error:  # the session logs a bug
+                for _ in batch:
+                    self._waiting.popleft().reply.reject(error)
+        self._is_running = False
+
+    def _together(self, batch: list[_Waiting]) -> list[_Waiting]:
+        """Return the first commands that fit one request, up to one that is refused or must run alone."""
+        keys = self._session.broker.keys
+        batch = batch[: len(first_page([each.operation for each in batch]))]
+        for count, each in enumerate(batch):
+            try:
+                if len(each.operation.names) > NAMES_MAX or any(map(keys.peek, each.operation.names)):
+                    return batch[:count]
+                keys.check(each.operation)
+            except PlaitError:
+                return batch[:count]
+        return batch
+
+    async def _send(self, batch: list[_Waiting]) -> None:
+        try:
+            outcomes = await self._session.broker.keys.run([each.operation for each in batch])
+        except StorageFull:  # reads and deletes still work
+            for each in batch:
+                await self._run_alone(each)
+            return
+        for each, outcome in zip(batch, outcomes.items, strict=False):
+            self._waiting.popleft()
+            try:
+                each.reply.resolve(each.to_reply(_checked(outcome), outcomes.now_ms))
+            except Exception as error:  # the session logs a bug
+                each.reply.reject(error)
+
+    async def _run_alone(self, waiting: _Waiting) -> None:
+        async def run() -> Reply:
+            keys, operation = self._session.broker.keys, waiting.operation
+            topics = [state for name in operation.names if (state := keys.peek(name))]
+            if waiting.alone is not None and (topics or len(operation.names) > NAMES_MAX):
+                return await waiting.alone()
+            keys.check(operation)
+            if topics:
+                raise wrong_type(topics[0])
+            outcomes = await keys.run([operation])
+            return waiting.to_reply(_checked(outcomes.items[0]), outcomes.now_ms)
+
+        self._waiting.popleft()
+        await complete(waiting.reply, run())

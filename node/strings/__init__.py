@@ -1,0 +1,1 @@
+"""Redis strings: one Raft group whose log holds the values, with an index in memory."""

@@ -1,0 +1,123 @@
+"""Operations on strings, and their outcomes. Their MessagePack form is stored in the log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+
+from msgspec import Struct, msgpack, structs
+
+INLINE_BYTES_MAX = 64
+"""A value up to this size, such as a counter or a lock's token, is kept in the index."""
+COMPARED_BYTES_MAX = 256 * 1_024
+"""A larger value has no digest, and equals no token."""
+NAMES_MAX = 5_000
+"""Maximum names of an operation, and of those that are applied in one step."""
+PAGE_BYTES = 4 << 20
+"""The size of values after which the remaining operations are left for another request."""
+REPLY_BYTES_MAX = 64 << 20
+"""Maximum size of the values that one operation returns."""
+READS = frozenset({"get", "stat"})
+GROWING = frozenset({"set", "add", "add_float"})
+"""The actions that are refused while the disks are full."""
+
+
+class Value(Struct, array_like=True, gc=False):
+    data: bytes
+    """The value, or its digest if it is in the log."""
+    deadline_ms: int | None = None
+    size_bytes: int = 0
+    """The size of a value that is not in `data`, or else 0."""
+    offset: int = 0
+    """Where such a value is in the log."""
+
+    def __len__(self) -> int:
+        return self.size_bytes or len(self.data)
+
+    def __bool__(self) -> bool:
+        return True
+
+    def equals(self, token: bytes) -> bool:
+        if not self.size_bytes:
+            return self.data == token
+        return self.size_bytes == len(token) <= COMPARED_BYTES_MAX and self.data == _digest(token)
+
+
+class Operation(Struct, array_like=True, gc=False):
+    """One atomic step. `ChangeKeys` documents the deadline and the conditions.
+
+    - "get" returns the values, and "stat" only their sizes and deadlines.
+    - "set" stores `values`, if all names meet the conditions.
+    - "delete" and "expire" change each name that meets them.
+    - "add" and "add_float" add the number in `token`, and return the sum.
+    """
+
+    action: str
+    names: list[str]
+    values: list[Value] = []
+    deadline: str = "never"
+    deadline_ms: int = 0
+    conditions: list[str] = []
+    token: bytes = b""
+    wants_previous: bool = False
+
+    def part(self, start: int, stop: int) -> Operation:
+        return structs.replace(self, names=self.names[start:stop], values=self.values[start:stop])
+
+
+class Outcome(Struct, array_like=True, gc=False):
+    matched: int
+    values: list[Value | None] = []
+    refusal: str = ""
+    """Why nothing was done: "not_integer", "overflow", "not_float", "not_finite" or "too_large"."""
+
+
+class Outcomes(Struct, array_like=True, gc=False):
+    """The outcomes of a request's first operations. The others have not run."""
+
+    now_ms: int
+    items: list[Outcome]
+
+
+class Command(Struct, array_like=True, gc=False):
+    """A log entry. Each value that is not inline has an entry of its own, just before it."""
+
+    request: tuple[int, int] | None
+    """(incarnation, number). A repeated request gets its first outcomes. None for the leader's own commands."""
+    operations: list[Operation] = []
+    is_import: bool = False
+    """Whether the values come from the catalogue. They are ignored once a client has written."""
+    expired_buckets: list[int] = []
+
+
+def encode_command(command: Command) -> list[bytes]:
+    """Return the encoded command, followed by the values that it refers to."""
+    large: list[bytes] = []
+
+    def reference(value: Value) -> Value:
+        size_bytes = len(value.data)
+        if size_bytes <= INLINE_BYTES_MAX:
+            return value
+        large.append(value.data)
+        return Value(_digest(value.data) if size_bytes <= COMPARED_BYTES_MAX else b"", None, size_bytes)
+
+    operations = [
+        structs.replace(each, values=list(map(reference, each.values))) if each.values else each
+        for each in command.operations
+    ]
+    return [msgpack.encode(structs.replace(command, operations=operations)), *large]
+
+
+def first_page(operations: Sequence[Operation]) -> list[Operation]:
+    """Return as many operations as one request takes, and at least one."""
+    names = size_bytes = 0
+    for count, each in enumerate(operations):
+        names += len(each.names)
+        size_bytes += len(each.token) + sum(map(len, each.values))
+        if count and (names > NAMES_MAX or size_bytes > PAGE_BYTES):
+            return list(operations[:count])
+    return list(operations)
+
+
+def _digest(value: bytes) -> bytes:
+    return blake2b(value, digest_size=12).digest()
