@@ -519,6 +519,7 @@ class Node:
             status,
             self._settings.limits,
             Topology(metadata, environment.tasks, self._announcements, self.store),
+            self.pressure.limits_reached,
         )
 
     def _context(self) -> PartitionContext:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from cluster.admission.limit_log import LimitCounts
 from cluster.admission.wait_budget import NODE_WAITING_BYTES, WaitBudget
 from cluster.model.topic_settings import Overflow
 
@@ -32,6 +33,7 @@ class NodePressure:
     __slots__ = (
         "in_flight_bytes",
         "in_flight_bytes_max",
+        "limits_reached",
         "memory_percent",
         "peer_disk_pressure",
         "refused",
@@ -55,6 +57,7 @@ class NodePressure:
         self.wait_budget = WaitBudget(waiting_bytes_max)
         self.refused: dict[str, int] = {}
         """Count of refused publishes by reason."""
+        self.limits_reached = LimitCounts()
 
     def effective_limit(self, cap: int) -> int:
         """Scale a limit down when memory use exceeds MEMORY_TIGHT_PERCENT, but never to zero."""

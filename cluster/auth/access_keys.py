@@ -50,7 +50,8 @@ class AccessKeys:
         if len(self.of(command.user)) >= KEYS_PER_USER_MAX:
             raise LimitReached(
                 f"user {command.user!r} already has {KEYS_PER_USER_MAX} access keys, which is the maximum; "
-                "delete one with `plait user key delete`"
+                "delete one with `plait user key delete`",
+                reason="access_keys",
             )
         self._keys[command.key_id] = AccessKey(command.key_id, command.user, command.secret, command.log_time_ms)
         return True

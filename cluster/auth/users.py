@@ -89,7 +89,8 @@ class Users:
             password = check_hash(command.password) if command.password else ""
         if existing is None and len(self._users) >= USERS_MAX:
             raise LimitReached(
-                f"user {command.name!r} was not created: a cluster has at most {USERS_MAX:,}; delete some first"
+                f"user {command.name!r} was not created: a cluster has at most {USERS_MAX:,}; delete some first",
+                reason="users",
             )
         user = User(command.name, password, tags)
         self._users[command.name] = user
@@ -118,7 +119,8 @@ class Users:
         if existing is None and len(self._permissions) >= PERMISSIONS_MAX:
             raise LimitReached(
                 f"cannot set permissions for user {command.user!r}: a cluster keeps at most "
-                f"{PERMISSIONS_MAX:,} permissions; clear some first"
+                f"{PERMISSIONS_MAX:,} permissions; clear some first",
+                reason="permissions",
             )
         granted = Permissions(command.configure, command.write, command.read)
         self._permissions[key] = granted

@@ -130,7 +130,8 @@ class Keys:
         if self._strings_bytes + added - freed > STRINGS_BYTES_MAX:
             raise LimitReached(
                 f"{names[0]} was not set: a cluster's strings take at most {STRINGS_BYTES_MAX:,} bytes; "
-                "delete some, or set them with an expiry"
+                "delete some, or set them with an expiry",
+                reason="string_bytes",
             )
 
     def _deadline(self, name: str, now_ms: int) -> float:

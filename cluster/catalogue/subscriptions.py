@@ -156,7 +156,8 @@ class Subscriptions:
         if len(self.of_topic(topic.topic_id)) >= SUBSCRIPTIONS_TOPIC_MAX or len(self._by_id) >= SUBSCRIPTIONS_MAX:
             raise LimitReached(
                 f"{command.name} was not created: a topic has at most {SUBSCRIPTIONS_TOPIC_MAX} shared "
-                f"subscriptions and a cluster {SUBSCRIPTIONS_MAX:,}; delete some first"
+                f"subscriptions and a cluster {SUBSCRIPTIONS_MAX:,}; delete some first",
+                reason="subscriptions",
             )
         return self._store(
             Subscription(version, topic.topic_id, command.name, settings, len(topic.groups), command.log_time_ms)
@@ -179,7 +180,9 @@ class Subscriptions:
         present = [each for each in subscription.consumers if is_live(each)]
         if len(present) >= EPHEMERAL_CONSUMERS_MAX:
             raise LimitReached(
-                f"subscription {subscription.name} has {EPHEMERAL_CONSUMERS_MAX:,} consumers; nothing was attached"
+                f"subscription {subscription.name} has {EPHEMERAL_CONSUMERS_MAX:,} consumers; "
+                "nothing was attached",
+                reason="ephemeral_consumers",
             )
         return self._store(
             replace(

@@ -112,7 +112,8 @@ class Topics:
         if len(self._topics) >= TOPICS_MAX or len(self._by_group) + settings.partitions > PARTITIONS_TOTAL_MAX:
             raise LimitReached(
                 f"{command.name} was not created: a cluster has at most {TOPICS_MAX:,} topics and queues and "
-                f"{PARTITIONS_TOTAL_MAX:,} partitions; delete some first"
+                f"{PARTITIONS_TOTAL_MAX:,} partitions; delete some first",
+                reason="topics",
             )
         return kind, settings
 
@@ -143,7 +144,8 @@ class Topics:
             )
         if len(self._by_group) + added > PARTITIONS_TOTAL_MAX:
             raise LimitReached(
-                f"{existing.name} was not changed: a cluster has at most {PARTITIONS_TOTAL_MAX:,} partitions"
+                f"{existing.name} was not changed: a cluster has at most {PARTITIONS_TOTAL_MAX:,} partitions",
+                reason="partitions",
             )
         return existing, settings
 

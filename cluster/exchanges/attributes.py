@@ -38,12 +38,14 @@ class RoutingAttributes:
         if size_bytes > OWNER_BYTES_MAX:
             raise LimitReached(
                 f"attributes of {size_bytes:,} bytes: an exchange or binding has at most {OWNER_BYTES_MAX:,}; "
-                "nothing was changed"
+                "nothing was changed",
+                reason="exchange_attributes",
             )
         if values and self._total_bytes - len(self._encoded.get(owner, b"")) + size_bytes > TOTAL_BYTES_MAX:
             raise LimitReached(
                 f"a cluster has at most {TOTAL_BYTES_MAX:,} bytes of exchange and binding attributes; nothing was "
-                "changed: delete some first"
+                "changed: delete some first",
+                reason="exchange_attributes",
             )
         return values
 

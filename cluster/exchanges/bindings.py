@@ -67,7 +67,8 @@ class Bindings:
         if len(self._by_key) >= BINDINGS_MAX:
             raise LimitReached(
                 f"{binding.to} {binding.destination!r} was not bound: a cluster has at most {BINDINGS_MAX:,} "
-                "bindings; delete some first"
+                "bindings; delete some first",
+                reason="bindings",
             )
         self._store(key, binding)
         return True

@@ -117,7 +117,8 @@ class Exchanges:
         if len(self._declared) >= EXCHANGES_MAX:
             raise LimitReached(
                 f"exchange {requested.name!r} was not declared: a cluster has at most {EXCHANGES_MAX:,}; "
-                "delete some first"
+                "delete some first",
+                reason="exchanges",
             )
         self._store(requested)
         return True

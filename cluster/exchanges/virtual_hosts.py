@@ -83,7 +83,8 @@ class VirtualHosts:
         if len(self._hosts) >= VIRTUAL_HOSTS_MAX:
             raise LimitReached(
                 f"virtual host {command.name} was not created: a cluster has at most {VIRTUAL_HOSTS_MAX:,}; "
-                "delete some first"
+                "delete some first",
+                reason="virtual_hosts",
             )
         self._hosts[command.name] = self._by_namespace[command.namespace] = VirtualHost(
             command.name, command.namespace

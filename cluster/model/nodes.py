@@ -93,7 +93,9 @@ class Nodes:
         if command.disk < 1:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
         if len(self._nodes) >= NODES_MAX:
-            raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
+            raise LimitReached(
+                f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first", reason="nodes"
+            )
         return self.put(
             Node(
                 self._next,
@@ -119,7 +121,9 @@ class Nodes:
             )
         existing = self._nodes.get(command.node_id)
         if existing is None and len(self._nodes) >= NODES_MAX:
-            raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
+            raise LimitReached(
+                f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first", reason="nodes"
+            )
         incarnation = existing.incarnation if existing else 0
         if existing is not None and 0 < command.start == incarnation:
             return existing

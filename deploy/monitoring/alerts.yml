@@ -120,7 +120,7 @@ groups:
 
       - alert: PlaitQueueStuck
         expr: |
-          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|delayed|rate_limited"})
+          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|delayed|rate_limited|backpressure"})
           unless on (job, queue) rate(plait_queue_consumed_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
@@ -130,7 +130,7 @@ groups:
 
       - alert: PlaitSubscriptionStuck
         expr: |
-          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|delayed|rate_limited"})
+          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|delayed|rate_limited|backpressure"})
           unless on (job, topic, subscription, kind) rate(plait_subscription_consumed_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}

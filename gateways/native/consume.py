@@ -96,7 +96,8 @@ class SessionConsumers:
         if len(self._by_tag) >= limits.consumers_max:
             raise LimitReached(
                 f"this connection has {limits.consumers_max} consumers, which is its limit; nothing was done: "
-                f"cancel one or open another connection"
+                f"cancel one or open another connection",
+                reason="connection_consumers",
             )
         if request.prefetch > limits.prefetch_records_max:
             raise BadRequest(f"CONSUME: prefetch must be at most {limits.prefetch_records_max}; nothing was done")

@@ -261,7 +261,8 @@ class Session:
         if self.long_polls >= limit:
             raise LimitReached(
                 f"this connection has {limit} fetches and heartbeats waiting, which is its limit; {action} "
-                "again when one completes"
+                "again when one completes",
+                reason="long_polls",
             )
 
     def reply_error(self, correlation: int, error: Exception) -> None:

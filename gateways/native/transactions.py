@@ -17,6 +17,7 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
     if len(session.transactions) >= limit and request.transaction not in session.transactions:
         raise LimitReached(
             f"this connection has {limit:,} open transactions, which is its limit; commit or abort some of them",
+            reason="connection_transactions",
             limit=limit,
         )
     session.transactions.setdefault(request.transaction)

@@ -151,6 +151,7 @@ class Authenticator:
             self.failures["throttled"] += 1
             raise LimitReached(
                 "too many failed logins from this address; check the user name and password, and try again later",
+                reason="failed_logins",
                 retry_after_ms=wait_ms,
             )
 

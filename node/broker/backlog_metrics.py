@@ -51,8 +51,8 @@ def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> No
         _put(page, family.consumers, found.consumers, *labels)
         _put(page, family.consumed, found.consumed, *labels)
         _put(page, family.dead_letters, found.dead_letters, *labels)
-        for reason in found.stuck:
-            page.put(family.stuck, 1, *labels, reason.code)
+        for code in dict.fromkeys(reason.code for reason in found.stuck):
+            page.put(family.stuck, 1, *labels, code)
     if rest := [found for _, found in rows[shown:]]:
         _put(page, family.backlog, total(found.backlog for found in rest), *other)
         _put(page, family.age, _seconds(largest(found.oldest_age_ms for found in rest)), *other)

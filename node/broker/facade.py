@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from cluster.admission.limit_log import LimitCounts
 from cluster.auth.principal import Principal
 from node.broker.access.control import AccessControl
 from node.broker.access.permissions import PermissionAdmin
@@ -80,6 +81,7 @@ class Broker:
         status: StatusService,
         limits: BatchLimits,
         topology: Topology,
+        limits_reached: LimitCounts,
     ) -> None:
         clock, partitioner = consumer_router.clock, Partitioner(metadata.node_id)
         visibility = CatalogueVisibility(metadata, tasks, forwarder.peers)
@@ -89,7 +91,7 @@ class Broker:
         self.incarnation = metadata.incarnation
         self.tasks = tasks
         self._metadata = metadata
-        self.access = AccessControl(metadata.catalogue, clock, lambda: self.auth.required)
+        self.access = AccessControl(metadata.catalogue, clock, lambda: self.auth.required, limits_reached)
         self.permissions = PermissionAdmin(metadata, tasks)
         self.exclusives = exclusives
         self.replies = replies

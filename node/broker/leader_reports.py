@@ -5,7 +5,7 @@ Reports come from the leaders' memory without a Raft round, so they do not wake 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
@@ -45,6 +45,8 @@ class PartitionReport(NamedTuple):
     redis: dict[bytes, DeliveryReport]
     ages_ms: dict[int, int]
     """The age of the record at each requested offset."""
+    limits: Sequence[str] = ()
+    """The codes of the limits that the partition has reached."""
 
 
 class LeaderReports:
@@ -94,6 +96,7 @@ class LeaderReports:
                 {name: report_delivery(partition, name, now_ms) for name in state.shared},
                 redis,
                 {offset: age_ms(partition, offset, now_ms) for offset in offsets.get(group.group, ())},
+                partition.limits.codes(),
             )
         return reports
 

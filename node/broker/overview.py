@@ -13,6 +13,7 @@ import trio
 from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
+from cluster.model.features import PARITY_FEATURE
 from node.broker.leader_reports import GroupReport, LeaderReports, PartitionReport
 from node.broker.overview_results import ConnectionInfo, Group, GroupOffset, Overview, Stuck, total
 from node.broker.overview_rows import build_destination, group_offsets
@@ -188,7 +189,10 @@ class ClusterOverview:
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         async def respond() -> Response:
-            return [], [msgpack.encode(await self._handle(head[0], msgpack.decode(payload)))]
+            result = await self._handle(head[0], msgpack.decode(payload))
+            if head[0] == "partitions" and self._catalogue.features < PARITY_FEATURE:
+                result = {group: report[:-1] for group, report in result.items()}  # older nodes refuse `limits`
+            return [], [msgpack.encode(result)]
 
         return spawn_request(self._tasks, "overview report", respond())
 

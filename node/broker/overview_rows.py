@@ -28,6 +28,7 @@ def build_destination(
     present = [each for each in reports if each is not None]
     paused = is_paused(topic)
     codes = [*outages, *["disk_full"] * any(each.disk_full for each in present), *["paused"] * paused]
+    codes += [code for each in present for code in each.limits]
     is_queue = topic.kind == "queue"
     rows = [
         _subscription(name, "shared", reports, [each and each.shared.get(name) for each in reports], codes)

@@ -63,7 +63,10 @@ class PubSub:
         check_name(name)
         if kind is SubscriptionKind.PATTERN and (namespace, name) not in self._patterns:
             if len(self._subscribers.get((namespace, kind), ())) >= PATTERNS_MAX:
-                raise LimitReached(f"this node already has {PATTERNS_MAX} patterns; subscribe to channels by name")
+                raise LimitReached(
+                    f"this node already has {PATTERNS_MAX} patterns; subscribe to channels by name",
+                    reason="pubsub_patterns",
+                )
             self._patterns[namespace, name] = compile_glob(name)
         self._subscribers.setdefault((namespace, kind), {}).setdefault(name, {})[deliver] = None
 

@@ -7,14 +7,14 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from node.broker.streams import Streams
-from node.partition.stream_group_reads import GroupRead, Wakeup
+from node.partition.stream_group_reads import GroupRead, Wakeup, limit_error
 from node.records.stream_ids import StreamEntry
 from node.rpc import stream_groups as rpc
 from node.rpc.base import Rpc
 from node.state.forward_dedup import ForwardId
 from node.state.handlers.stream_groups import DELIVERIES_MAX, Operation, Status
 from node.state.stream_groups import COMMAND_ENTRIES_MAX, NAME_BYTES_MAX
-from plait.wire.errors import BadRequest, LimitReached, NameInvalid, OutcomeUnknown
+from plait.wire.errors import BadRequest, NameInvalid, OutcomeUnknown
 from replication.runtime.actor import Promise
 
 __all__ = [
@@ -36,12 +36,6 @@ WAIT_MS_MAX = 10_000
 REPLY_BYTES_MAX = 64 << 20
 """The size after which a claim or a read of pending entries returns no more of them. They stay pending."""
 PENDING_ROWS_MAX = 100_000
-
-_LIMITS = {
-    Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
-    Status.TOO_MANY_CONSUMERS: "the group has as many consumers as its node can hold; delete unused ones first",
-    Status.TOO_MANY_PENDING: "the group has as many pending entries as its node can hold; acknowledge some first",
-}
 
 
 class GroupMissing(Exception):
@@ -273,4 +267,4 @@ def _value(result: Sequence[Any]) -> Any:
         raise GroupMissing
     if status == Status.FORGOTTEN:
         raise OutcomeUnknown("the command was retried too late, so it may or may not have been applied")
-    raise LimitReached(_LIMITS[status])
+    raise limit_error(status, counted=True)  # the leader has counted it

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from cluster.admission.limit_log import RECENT_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.partition.delivery_report import POLLED_MS, PROGRESS, REDELIVERIES, STALLED_MS, UNACKNOWLEDGED_MS
@@ -28,6 +29,7 @@ _RECOVER = "Start the nodes that `plait cluster status` shows as missing. If the
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
+_LIMITS = ("limit_reached", "backpressure")
 _REASONS = (
     Stuck(
         "no_quorum",
@@ -44,6 +46,11 @@ _REASONS = (
         "disk_full",
         "Disk full: publishes are refused because too few replicas have free space.",
         "Add disk space, or free some by consuming, purging or shortening retention.",
+    ),
+    Stuck(
+        "limit_reached",
+        f"Limit reached: it holds up work now, or refused a request in the last {RECENT_MS // 1000} s.",
+        "Reduce what it counts, or spread the load over more partitions. See the limits page of the manual.",
     ),
     Stuck(
         "paused", "Paused: messages are accepted but not delivered.", "Resume the queue to deliver them.", "info"
@@ -91,6 +98,12 @@ _REASONS = (
         "info",
     ),
     Stuck(
+        "backpressure",
+        f"Backpressure: a publish was refused in the last {RECENT_MS // 1000} s.",
+        "Consume faster, publish more slowly, or raise the limit.",
+        "info",
+    ),
+    Stuck(
         "delayed",
         "Delayed: the remaining messages wait for their delivery time or a retry delay.",
         "Wait until they are due.",
@@ -106,7 +119,9 @@ _REASONS = (
 
 def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     """Combine the codes of several partitions, most serious first. `consumers` is nonzero if any has one."""
-    causes = {code: cause for code, _, cause in (each.partition(" ") for each in codes)}
+    causes: dict[str, dict[str, str]] = {}  # by code; one for each limit
+    for code, _, cause in (each.partition(" ") for each in codes):
+        causes.setdefault(code, {})[cause.partition(":")[0] if code in _LIMITS else ""] = cause
     if not causes:
         return []
     found = set(causes)
@@ -119,9 +134,10 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     if found & {"prefetch_full", "blocked_group"}:
         found.discard("unacknowledged")
     reasons = [
-        replace(each, message=f"{each.message} Cause: {causes[each.code]}") if causes[each.code] else each
+        replace(each, message=f"{each.message} Cause: {cause}") if cause else each
         for each in _REASONS
         if each.code in found
+        for cause in causes[each.code].values()
     ]
     if NO_MAJORITY in found:
         return [replace(each, advice=_RECOVER) if each.code == "no_quorum" else each for each in reasons]
@@ -140,6 +156,7 @@ def explain_stats(topic: Topic, partitions: Sequence[PartitionStats], shared: st
             codes.append("no_leader")
         if stats.partition.get("disk_full"):
             codes.append("disk_full")
+        codes += stats.partition.get("limits", ())
         if shared is not None:
             codes += stats.stuck.get(shared, ())
     return explain(codes, sum(shared in stats.attended for stats in partitions))

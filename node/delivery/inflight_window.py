@@ -41,6 +41,9 @@ WINDOW_RECORDS_MAX = 1_000_000
 acking every other record of a large lease turns each remaining record into a run.
 """
 
+WINDOW_LIMIT = "unacknowledged_messages"
+"""The name of both limits in `describe` and the metrics."""
+
 Run = tuple[int, int, RecordState]
 """(first offset, last offset, state) of consecutive records in the same state."""
 

@@ -99,6 +99,8 @@ class Dispatcher:
         self.soft = SoftLeases(self.deliver_lease)
         self.on_caught_up: Callable[[], object] = lambda: None
         """Called when leasing can resume after it was paused for disk reads to catch up."""
+        self.on_window_full: Callable[[], object] = lambda: None
+        """Called when a subscription's in-flight limit begins to hold back records."""
         self._behind = False
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
@@ -221,7 +223,10 @@ class Dispatcher:
         if self._behind:
             return grants
         for pool in self._pools.values():
+            was_limited = pool.selector.is_limited
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
+            if pool.selector.is_limited and not was_limited:
+                self.on_window_full()
             if available > 0:
                 self._room = room
                 consumers = pool.active() if single else pool.consumers.values()

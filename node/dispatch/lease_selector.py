@@ -21,10 +21,12 @@ TURN_RECORDS = 3
 class LeaseSelector:
     """Picks the records of one subscription to lease next, and reserves them so that none is picked twice."""
 
-    __slots__ = ("_shared",)
+    __slots__ = ("_shared", "is_limited")
 
     def __init__(self, shared: SharedSubscription) -> None:
         self._shared = shared
+        self.is_limited = False
+        """Whether the last call of `available` found records that a full window holds back."""
 
     @property
     def reserved_count(self) -> int:
@@ -43,7 +45,9 @@ class LeaseSelector:
         if undelivered > 0:
             for first, last in shared.window.reserved.ranges_from(shared.window.end):
                 undelivered -= last - first + 1
-        return shared.window.ready.count + (min(undelivered, self._capacity()) if undelivered > 0 else 0)
+        fresh = min(undelivered, self._capacity()) if undelivered > 0 else 0
+        self.is_limited = undelivered > 0 and not fresh
+        return shared.window.ready.count + fresh
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.

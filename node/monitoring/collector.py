@@ -127,6 +127,8 @@ class MetricsCollector:
         if (strings := node.replicas.string_replica) is not None:
             page.put(metrics.STRINGS, sum(strings.state.index.counts.values()))
             page.put(metrics.STRING_BYTES, strings.state.index.size_bytes)
+        for limit, count in pressure.limits_reached.items():
+            page.put(metrics.LIMITS, count, limit)
         page.put(metrics.GAINED, leadership.gained)
         page.put(metrics.LOST, leadership.lost)
 

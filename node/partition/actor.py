@@ -13,10 +13,12 @@ from typing import Any
 
 import trio
 
+from cluster.admission.limit_log import LimitLog
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, stamps_append_time
+from node.delivery.inflight_window import WINDOW_LIMIT
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
 from node.groups.disk_alarms import quorum_disk_pressure
@@ -68,6 +70,7 @@ class Partition(Actor):
         """Whether this replica is a Raft follower, and so may serve follower reads."""
         self.log_clock = LogClock()
         self.state = PartitionState(topic.kind == "queue")
+        self.limits = LimitLog(context.pressure.limits_reached, context.clock.monotonic_ns)
         self.admission = PartitionAdmission(
             limits_of(topic.settings, context.cluster_settings()),
             context.pressure,
@@ -77,6 +80,7 @@ class Partition(Actor):
         )
         settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
         self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
+        self.publishes.on_refused = self.limits.refused
         self.publishes.features = context.features
         self.publishes.cluster_is_restoring = context.is_restoring
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
@@ -87,10 +91,12 @@ class Partition(Actor):
             self.post_or_reject,
             lambda: self.log_time_ms(context.clock.monotonic_ns()),
             context,
+            self.limits,
         )
         self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
         self.dispatcher.on_caught_up = lambda: self.post(Poll(), always=True)
+        self.dispatcher.on_window_full = lambda: context.pressure.limits_reached.update([WINDOW_LIMIT])
         self.browser = Browser(
             self.name,
             self.state,

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from cluster.admission.limit_log import limit_code
 from cluster.admission.limits import Backlog
-from node.delivery.inflight_window import InflightWindow
+from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
 from node.partition.actor import Partition
 from node.state.stream_groups import StreamGroup
@@ -60,6 +61,9 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
         return DeliveryReport(0, 0, 0, consumers, 0, stuck, dead_letters)
     leased, age = window.leased_count + dispatcher.soft.records(name), age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
+    if not window.free_capacity and window.end < min(state.last_stable_offset, window.filtered_until):
+        cause = f"new messages wait while {window.outstanding:,} are unacknowledged or wait for a retry"
+        stuck.append(limit_code(WINDOW_LIMIT, cause))
     if code := _diagnose(partition, name, report, idle_ms, now_ms):
         stuck.append(code)
     return report

@@ -76,6 +76,8 @@ def leader_stats(partition: Partition) -> PartitionStats:
         return stats
     if is_disk_full(partition):
         stats.partition["disk_full"] = True
+    if limits := partition.limits.codes():
+        stats.partition["limits"] = limits
     now_ms = partition.log_time_ms(partition.host.clock.monotonic_ns())
     reports = {name: report_delivery(partition, name, now_ms) for name in stats.shared}
     attended = frozenset(name for name, each in reports.items() if each.consumers)

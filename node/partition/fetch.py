@@ -138,7 +138,8 @@ class FetchHandler:
         elif not self._has_capacity():
             request.promise.reject(
                 LimitReached(
-                    f"{self._name} has {WAITING_FETCHES} fetches waiting; nothing was read; try again later"
+                    f"{self._name} has {WAITING_FETCHES} fetches waiting; nothing was read; try again later",
+                    reason="waiting_fetches",
                 )
             )
         else:

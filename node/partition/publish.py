@@ -165,6 +165,7 @@ class PublishHandler:
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
         self._by_forward_id: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
+        self.on_refused: Callable[[PlaitError], None] = lambda error: None
         self.length = LengthLimiter(state)
         self.may_drop_from: Callable[[int], bool] = lambda group: False
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
@@ -212,10 +213,10 @@ class PublishHandler:
             publish.promise.reject(publish.validation_error)
             return
         if self._state.outbox and (error := self._check_outbox_limit(publish)) is not None:
-            publish.promise.reject(error)
+            self._reject(publish, error)
             return
         if self.settings is not None and (error := self._resolve_options(publish, self.settings)) is not None:
-            publish.promise.reject(error)
+            self._reject(publish, error)
             return
         if self.needs_keys and (error := self._validate_keys(publish)) is not None:
             publish.promise.reject(error)
@@ -461,7 +462,8 @@ class PublishHandler:
         if self.stream_ids.last_id(self.proposed_next, self.log_time_ms) + publish.header.count <= ID_MAX:
             return None
         return LimitReached(
-            f"a Redis client has used up the stream IDs of {self._name}; nothing was stored: recreate the topic"
+            f"a Redis client has used up the stream IDs of {self._name}; nothing was stored: recreate the topic",
+            reason="stream_ids",
         )
 
     def _begin_sequence(self, publish: Publish, waited: bool) -> bool:
@@ -599,6 +601,7 @@ class PublishHandler:
 
     def _reject(self, publish: Publish, error: PlaitError) -> None:
         """Reject a publish and the retries that are waiting for it."""
+        self.on_refused(error)
         self._forget(publish)
         for promise in (publish.promise, *(retry for retry, _ in publish.retries)):
             promise.reject(error)

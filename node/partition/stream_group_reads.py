@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from cluster.admission.limit_log import LimitLog
 from cluster.model.features import PARITY_FEATURE
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
@@ -22,7 +23,20 @@ from node.records.stream_ids import ID_MAX, StreamEntry
 from node.state.handlers.stream_groups import Operation, Status, claimable
 from node.state.machine import PartitionState
 from node.state.stream_groups import LIMITS, StreamGroup
+from plait.wire.errors import LimitReached
 from replication.runtime.actor import Promise
+
+_LIMITS = {
+    Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
+    Status.TOO_MANY_CONSUMERS: "the group has as many consumers as its node can hold; delete unused ones first",
+    Status.TOO_MANY_PENDING: "the group has as many pending entries as its node can hold; acknowledge some first",
+}
+
+
+def limit_error(status: int, **details: Any) -> LimitReached:
+    name = Status(status).name.lower().replace("too_many", "redis")
+    return LimitReached(_LIMITS[Status(status)], reason=name, **details)
+
 
 CLAIM_POLL_MS_MIN = 100
 """The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
@@ -71,11 +85,13 @@ class StreamGroupReads:
         post: Callable[[Submit], None],
         now_ms: Callable[[], int],
         context: PartitionContext,
+        limits: LimitLog,
     ) -> None:
         self._state = state
         self._stream = stream
         self._post = post
         self._context = context
+        self._limits = limits
         self.now_ms = now_ms
         self._pipelines: WeakValueDictionary[bytes, _Pipeline] = WeakValueDictionary()
 
@@ -83,8 +99,13 @@ class StreamGroupReads:
         context = self._context
         has_room = context.features() >= PARITY_FEATURE and context.pressure.memory_percent < 100
         message = Submit([Command.STREAM_GROUP, request, operation, name, arguments, *[list(LIMITS)] * has_room])
+        message.promise.then(self._note_limit)
         self._post(message)
         return message.promise
+
+    def _note_limit(self, done: Promise[Any]) -> None:
+        if done.value is not None and done.value[0] in _LIMITS:
+            self._limits.refused(limit_error(done.value[0]))
 
     async def read(
         self, request: Sequence[int], name: bytes, read: GroupRead

@@ -15,7 +15,7 @@ from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
 from node.groups.leader_cache import LeaderCache
 from node.partition.fetch import Fetched
 from node.routing.rpc_server import CHANNEL
-from node.rpc.base import LocalReplicas, Rpc, no_replica_error
+from node.rpc.base import LocalReplicas, Rpc, no_replica_error, run_rpc
 from node.rpc.partition import FetchRpc
 from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse
@@ -116,7 +116,7 @@ class RpcClient:
 
     def _call_leader(self, group: int, request: Rpc[T], promise: RetryingPromise[T]) -> None:
         if self._leads(group):
-            request.handle(self._replicas, group, promise)
+            run_rpc(request, self._replicas, group, promise)
         else:
             self._send(self.leaders.node(group), group, request, promise)
 
@@ -167,7 +167,7 @@ class RpcClient:
             attempt: Promise[T] = Promise()
             promise.when_abandoned(attempt.abandon)
             if step.node == self.leaders.node_id:
-                request.handle(self._replicas, group, attempt)
+                run_rpc(request, self._replicas, group, attempt)
             else:
                 self._send(step.node, group, request, attempt)
             try:

@@ -15,7 +15,7 @@ from typing import Any
 from node.partition.mailbox import ClientGone, ClientsGone
 from node.partition.publish import Publish, Published
 from node.replicas import Replicas
-from node.rpc.base import Rpc, no_replica_error
+from node.rpc.base import Rpc, no_replica_error, run_rpc
 from node.rpc.registry import RPC_TYPES
 from node.structures.reorder_buffer import ReorderBuffer, StreamNumber
 from plait.wire.batch import read_header
@@ -103,7 +103,7 @@ class RpcServer:
 
         promise.then(on_result)
         response.when_abandoned(promise.abandon)
-        request.handle(self._replicas, group, promise)
+        run_rpc(request, self._replicas, group, promise)
         return response
 
     # Publishes

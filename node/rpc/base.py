@@ -171,6 +171,17 @@ class TypedRpc(CoordinatorRpc[T]):
         return result
 
 
+def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
+    """Run a request on this node's replica. If a limit refuses it, `describe` will say so."""
+
+    def note_limit(done: Promise[T]) -> None:
+        if done.error is not None and (partition := replicas.partition_of(group)) is not None:
+            partition.limits.refused(done.error)
+
+    promise.then(note_limit)
+    request.handle(replicas, group, promise)
+
+
 def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:
     """Post a message to the local partition actor. Reject `promise` if the actor is missing, full or stopped."""
     partition = replicas.partition_of(group)

@@ -287,7 +287,8 @@ def check_gaps(partition: Partition) -> None:
     """Raise LimitReached if the stream cannot remember more deleted entries."""
     if partition.state.compaction.gaps >= GAPS_MAX:
         raise LimitReached(
-            f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it before deleting more"
+            f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it before deleting more",
+            reason="deleted_entries",
         )
 
 

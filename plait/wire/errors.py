@@ -162,7 +162,10 @@ class Overloaded(PlaitError):
 
 
 class LimitReached(PlaitError):
-    """A broker limit was reached, such as the number of connections, consumers, topics or pending requests."""
+    """A broker limit was reached, such as the number of connections, consumers, topics or pending requests.
+
+    `details["reason"]` names the limit.
+    """
 
     code = "limit_reached"
     retriable = True

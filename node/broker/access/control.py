@@ -8,6 +8,7 @@ from typing import Literal
 
 import structlog
 
+from cluster.admission.limit_log import LimitCounts
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.patterns import compile_rules
 from cluster.catalogue.machine import Catalogue
@@ -29,11 +30,15 @@ _logger = structlog.get_logger("plait.audit")
 class AccessControl:
     """Reads permissions from the local catalogue, and tells open sessions when they change (`Broker.access`)."""
 
-    def __init__(self, catalogue: Catalogue, clock: Clock, enforced: Callable[[], bool]) -> None:
+    def __init__(
+        self, catalogue: Catalogue, clock: Clock, enforced: Callable[[], bool], limits_reached: LimitCounts
+    ) -> None:
         self.catalogue = catalogue
         self.enforced = enforced
         """Returns whether authentication is on."""
         self.listeners: dict[Callable[[], None], None] = {}
+        self.limits_reached = limits_reached
+        """Where sessions count the requests that a limit refused."""
         self._clock = clock
         self._rules: dict[str, Rules] = {}
         self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from cluster.admission.limit_log import COUNTED, LimitCounts
 from cluster.model.names import check_namespace
 from plait.wire.errors import PlaitError
 from plait.wire.names import ESCAPE, collides
@@ -28,13 +29,20 @@ class Namespace:
     In the default namespace, a session with `qualified_names` uses keys as names and so reaches every namespace.
     """
 
-    __slots__ = ("_is_registered", "_pattern", "escapes", "name", "prefix")
+    __slots__ = ("_is_registered", "_limits", "_pattern", "escapes", "name", "prefix")
 
-    def __init__(self, name: str, is_registered: Callable[[str], bool], qualified_names: bool) -> None:
+    def __init__(
+        self,
+        name: str,
+        is_registered: Callable[[str], bool],
+        qualified_names: bool,
+        limits: LimitCounts | None = None,
+    ) -> None:
         self.name = check_namespace(name)
         self.prefix = f"{name}." if name else ""
         self.escapes = not name and not qualified_names
         self._is_registered = is_registered
+        self._limits = limits
         prefix = re.escape(self.prefix)
         self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){prefix}(?=\S)|(?<='){prefix}")
 
@@ -79,8 +87,13 @@ class Namespace:
         return text[:ERROR_MESSAGE_CHARACTERS]
 
     def error(self, error: PlaitError) -> PlaitError:
-        """Copy an error for the client, with namespace prefixes removed and details made serializable."""
-        details = {key: self._encodable(value) for key, value in error.details.items()}
+        """Copy an error for the client, with namespace prefixes removed and details made serializable.
+
+        Every error for a client passes here, so this also counts the limits that no partition has counted.
+        """
+        if self._limits is not None:
+            self._limits.count(error)
+        details = {key: self._encodable(value) for key, value in error.details.items() if key != COUNTED}
         return type(error)(self.text(error.message), **details)
 
     def _encodable(self, value: Any) -> Any:

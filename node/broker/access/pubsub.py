@@ -41,7 +41,8 @@ class SessionPubSub:
         added = {name for name in names if name not in own}
         if len(own) + len(added) > SUBSCRIPTIONS_MAX:
             raise LimitReached(
-                f"a connection may have {SUBSCRIPTIONS_MAX} subscriptions; use a pattern or unsubscribe"
+                f"a connection may have {SUBSCRIPTIONS_MAX} subscriptions; use a pattern or unsubscribe",
+                reason="pubsub_subscriptions",
             )
         self._client = deliver
         counts = []

@@ -40,7 +40,9 @@ class BrokerSession:
     def __init__(self, broker: Services, principal: Principal, namespace: str, qualified_names: bool) -> None:
         self.limits = broker.limits
         self.cluster_id = broker.cluster_id
-        self.names = Namespace(namespace, broker.access.is_registered, qualified_names)
+        self.names = Namespace(
+            namespace, broker.access.is_registered, qualified_names, broker.access.limits_reached
+        )
         self._guard = guard = Guard(broker.access, principal.user, self.names)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)

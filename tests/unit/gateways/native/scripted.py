@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
+from cluster.admission.limit_log import LimitCounts
 from cluster.auth.principal import ANONYMOUS
 from cluster.catalogue.machine import Catalogue
 from gateways.native.counters import Counters
@@ -93,7 +94,7 @@ class ScriptedBroker:
         self.admin = ScriptedPart(self, "")
         for part in ("cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver", "users"):
             setattr(self, part, ScriptedPart(self, part))
-        self.access = AccessControl(Catalogue(), None, lambda: False)
+        self.access = AccessControl(Catalogue(), None, lambda: False, LimitCounts())
 
     def session(self, principal, namespace, qualified_names):
         return BrokerSession(self, principal, namespace, qualified_names)
