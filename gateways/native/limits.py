@@ -14,7 +14,7 @@ PUBLISH_IN_FLIGHT_BYTES = 8 * 1024 * 1024
 """Unacknowledged publish bytes per connection above which reading pauses."""
 REQUESTS_PENDING_MAX = 1_024
 """In-flight requests per connection, excluding long polls, above which reading pauses."""
-FETCHES_WAITING_MAX = 256
+FETCHES_WAITING_MAX = 10_000
 """Maximum long polls (FETCH, RECEIVE, HEARTBEAT, POSITION) per connection. Further ones get `limit_reached`."""
 FETCH_BYTES_MAX = 4 * 1024 * 1024
 """Cap on the `max_bytes` of a FETCH."""
@@ -22,7 +22,7 @@ FETCH_IN_FLIGHT_BYTES = 64 * 1024 * 1024
 """Memory limit for one connection's in-flight fetches. Each read reserves the maximum batch size."""
 FETCH_WAIT_MS_MAX = 60_000
 """Cap on the `wait_ms` of a FETCH or RECEIVE."""
-CONSUMERS_MAX = 1_024
+CONSUMERS_MAX = 10_000
 """Maximum consumers per connection. Further ones get `limit_reached`."""
 PREFETCH_RECORDS_MAX = 100_000
 """Maximum prefetch of a consumer. A larger value gets `bad_request`."""

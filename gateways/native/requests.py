@@ -17,10 +17,11 @@ from node.broker import Fetched, GroupAssignment, Located
 from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
 from plait.wire.dead_letters import FEATURE_ERROR
-from plait.wire.errors import UnsupportedVersion
+from plait.wire.errors import Closed, UnsupportedVersion
 from plait.wire.filters import filter_from
-from plait.wire.kinds import FEATURE_RECEIVE, FEATURE_SEEN
+from plait.wire.kinds import FEATURE_END_POLL, FEATURE_RECEIVE, FEATURE_SEEN
 from plait.wire.pinning import FEATURE_PINNED
+from plait.wire.requests import EndPoll
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
 from replication.runtime.actor import Promise
 
@@ -50,6 +51,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             messages.FEATURE_ID,
             FEATURE_ERROR,
             messages.FEATURE_FLOW,
+            FEATURE_END_POLL,
             FEATURE_RECEIVE,
         ],
     }
@@ -223,6 +225,12 @@ def settle(session: Session, request: messages.Settle, _: memoryview) -> None:
         session.cover_lease(request.span_ms)
 
 
+def end_poll(session: Session, request: EndPoll, _: memoryview) -> None:
+    if (promise := session.polls.get(request.poll)) is not None:
+        promise.abandon(Closed("the client ended this long poll"))
+    session.write_buffer.append(messages.ok(request.correlation))
+
+
 def flow(session: Session, request: messages.Flow, _: memoryview) -> None:
     session.consumers.flow(request)
 
@@ -316,6 +324,7 @@ HANDLERS: dict[int, Handler] = {
     messages.CONSUME: consume,
     messages.SETTLE: settle,
     messages.FLOW: flow,
+    EndPoll.KIND: end_poll,
     messages.CANCEL: cancel,
     messages.SUBSCRIPTIONS: subscriptions,
     messages.JOIN: join,

@@ -62,6 +62,7 @@ class Session:
         "long_polls",
         "max_frame_bytes",
         "node",
+        "polls",
         "publishing",
         "reading_paused",
         "throttle_ms",
@@ -100,6 +101,8 @@ class Session:
         self.throttle_ms = 0
         """How long to stop reading from the socket because the client's publishes were throttled."""
         self.long_polls = 0
+        self.polls: dict[int, Promise[Any]] = {}
+        """The long polls by correlation id. A client that reuses an id can end only the latest."""
         self.transactions: dict[str, tuple[int, int] | None] = {}
         """Open transactions by id, with (producer id, epoch) once assigned."""
         self.bytes_received = 0
@@ -238,12 +241,16 @@ class Session:
         self._last_number += 1
         number = self._last_number
         self._pending[number] = promise
-        self.long_polls += long_poll
+        if long_poll:
+            self.long_polls += 1
+            self.polls[correlation] = promise
 
         def done(promise: Promise[T]) -> None:
             if self._pending.pop(number, None) is None:
                 return  # the session has closed
-            self.long_polls -= long_poll
+            if long_poll:
+                self.long_polls -= 1
+                self.polls.pop(correlation, None)
             try:
                 if promise.error is not None:
                     self.reply_error(correlation, promise.error)

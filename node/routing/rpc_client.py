@@ -47,7 +47,7 @@ class RetryingPromise(Promise[T]):
     def reject(self, error: Exception) -> None:
         """Run the fallback or retry function if one applies, otherwise fail the promise."""
         fallback, self._fallback = self._fallback, None
-        if fallback is not None and not self.done and isinstance(error, PlaitError):
+        if fallback is not None and not (self.done or self.abandoned) and isinstance(error, PlaitError):
             fallback(self)
             return
         retry, self._retry = self._retry, None

@@ -39,6 +39,7 @@ from plait.wire.errors import (
     TlsFailed,
     Unavailable,
 )
+from plait.wire.kinds import FEATURE_END_POLL
 from plait.wire.layouts import READ_ONLY
 from plait.wire.messages import (
     ConsumerGone,
@@ -49,6 +50,7 @@ from plait.wire.messages import (
     Welcome,
     read_result,
 )
+from plait.wire.requests import EndPoll
 
 FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
@@ -221,6 +223,11 @@ class Connection:
         self._core.request(request, callback, payload)
         self._transport.write_soon()
 
+    def end_poll(self, request: Request | None) -> None:
+        """End a long poll whose response is no longer needed, so that it does not use up the broker's limit."""
+        if request and self._core and self._core.is_polling(request) and self.supports(FEATURE_END_POLL):
+            self.post(EndPoll(0, request.correlation), ignore_reply)
+
     def before_write(self, collect: Callable[[], None]) -> None:
         """Call `collect` just before the next socket write so it can add batched requests, or now if offline."""
         if self._transport is None:
@@ -290,6 +297,8 @@ class Connection:
                 if anyio.current_time() + wait_s >= deadline_s:
                     raise
                 await anyio.sleep(wait_s)
+            finally:
+                self.end_poll(request)
 
     async def wait_until_up(self, within_s: float) -> None:
         """Wait for a connection. Raises Unavailable after `within_s` seconds, Closed, UnsupportedVersion."""

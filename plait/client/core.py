@@ -69,7 +69,7 @@ class ConnectionCore(Generic[T]):
         self._reader = FrameReader(INCOMING_FRAME_BYTES_MAX)
         self._outgoing: list[Buffer] = []
         self._pending: dict[int, T] = {}
-        self._long_polls: dict[int, None] = {}  # correlation ids of pending long polls
+        self._long_polls: dict[int, Request] = {}  # by correlation id
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_SCRAM: client_first}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
@@ -94,7 +94,11 @@ class ConnectionCore(Generic[T]):
         self._send(request, payload)
         self._pending[request.correlation] = token
         if request.KIND in _LONG_POLLS:
-            self._long_polls[request.correlation] = None
+            self._long_polls[request.correlation] = request
+
+    def is_polling(self, request: Request) -> bool:
+        """Return whether `request` is a long poll that awaits its response."""
+        return self._long_polls.get(request.correlation) is request
 
     def authenticate(self, client_final: str) -> None:
         self._send(Authenticate(1, client_final), ())

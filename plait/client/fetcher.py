@@ -118,6 +118,7 @@ class Fetcher:
         self._ahead_bytes = 0
         self._request_id = 0
         self._in_flight = False
+        self._request: Request | None = None
         self._backoff = Backoff(connection.environment.random)
 
     @property
@@ -138,7 +139,12 @@ class Fetcher:
             self._in_flight = True
             self._request_id += 1
             request_id = self._request_id
-            self._connection.post(self._fetch(), lambda reply: self._on_response(reply, request_id))
+            self._request = self._fetch()
+            self._connection.post(self._request, lambda reply: self._on_response(reply, request_id))
+
+    def close(self) -> None:
+        self.closed = True
+        self._connection.end_poll(self._request)
 
     def _fetch(self) -> Request:
         nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
@@ -159,6 +165,7 @@ class Fetcher:
     def seek(self, offset: int) -> None:
         """Discard the buffer and fetch from `offset`."""
         self._request_id += 1  # invalidates any in-flight response
+        self._connection.end_poll(self._request)
         self._in_flight = False
         self._chunks.clear()
         self._ahead_bytes = 0

@@ -101,7 +101,7 @@ class FetcherSet:
         """Stop fetching a partition and discard its buffer."""
         fetcher = self.fetchers.pop(partition, None)
         if fetcher is not None:
-            fetcher.closed = True
+            fetcher.close()
             self._ready.pop(fetcher, None)
 
     def fail(self, error: Exception) -> None:
@@ -120,7 +120,7 @@ class FetcherSet:
     def close(self) -> None:
         self.connection.listeners.pop(self, None)
         for fetcher in self.fetchers.values():
-            fetcher.closed = True
+            fetcher.close()
         self.notify()
 
     def notify(self) -> None:

@@ -37,6 +37,7 @@ class SeekWatcher:
         self._subscription = weakref.ref(subscription)
         self._in_flight = False
         self._closed = False
+        self._request: Position | None = None
         self._backoff = Backoff(connection.environment.random)
 
     async def fetch_committed(self) -> dict[int, int]:
@@ -74,14 +75,15 @@ class SeekWatcher:
     def close(self) -> None:
         self._closed = True
         self._connection.listeners.pop(self, None)
+        self._connection.end_poll(self._request)
 
     def _poll(self) -> None:
         if self._in_flight or self._closed or not self._connection.ready:
             return
         if self._connection.supports(FEATURE_SEEK):
             self._in_flight = True
-            request = Position(0, self._name, self._topic.wire_name, self.seek_epoch, SEEK_WAIT_MS)
-            self._connection.post(request, self._on_response)
+            self._request = Position(0, self._name, self._topic.wire_name, self.seek_epoch, SEEK_WAIT_MS)
+            self._connection.post(self._request, self._on_response)
 
     def _on_response(self, reply: Reply) -> None:
         self._in_flight = False

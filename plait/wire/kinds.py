@@ -22,6 +22,7 @@ SETTLE = 32
 CANCEL = 33
 SUBSCRIPTIONS = 35
 FLOW = 36
+END_POLL = 37
 JOIN = 40
 HEARTBEAT = 41
 LEAVE = 42
@@ -56,6 +57,8 @@ OPTION_HEARTBEAT = "heartbeat"
 """HELLO option: the client sends heartbeats within the `heartbeat_timeout_ms` that the broker advertises."""
 FEATURE_FLOW = "flow"
 """Broker feature: a consumer can pause and resume delivery with FLOW."""
+FEATURE_END_POLL = "end_poll"
+"""Broker feature: END_POLL ends a long poll that the client no longer needs."""
 FEATURE_NEAREST = "nearest"
 """Broker feature: FETCH can read from a follower (`nearest`)."""
 FEATURE_WAIT = "wait"

@@ -46,7 +46,7 @@ READ_ONLY: frozenset[type[Request]] = frozenset(
         *(requests.Ping, requests.Describe, requests.ListNames, requests.ClusterStatus, requests.ClusterSettings),
         *(requests.NewProducer, requests.Fetch, requests.Locate, requests.Committed, requests.Subscriptions),
         *(requests.Heartbeat, requests.Groups, requests.DescribeGroup),
-        *(backup.BackupDefinitions, backup.BackupOffsets),
+        *(backup.BackupDefinitions, backup.BackupOffsets, backup.BackupStrings),
         *(subscribing.FetchMatching, subscribing.Position, browse.Peek, browse.Pending, browse.Trace),
         *(transactions.Transactions, transactions.DescribeTransaction, users.ListUsers),
         partition_transfer.ExportPage,

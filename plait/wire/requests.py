@@ -43,6 +43,7 @@ from plait.wire.kinds import (
     DELETE_GROUP,
     DESCRIBE,
     DESCRIBE_GROUP,
+    END_POLL,
     FETCH,
     FLOW,
     GROUPS,
@@ -310,6 +311,15 @@ class Settle(Request):
 
 
 @dataclass(slots=True)
+class EndPoll(Request):
+    """Fail a waiting long poll with `closed`, if it still waits. Requires FEATURE_END_POLL."""
+
+    KIND = END_POLL
+    poll: int
+    """The long poll's correlation id."""
+
+
+@dataclass(slots=True)
 class Flow(Request):
     """Pause or resume delivery to a consumer. Requires FEATURE_FLOW."""
 
@@ -456,6 +466,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
         LEASED,
         text(ERROR_BYTES_MAX),
     ),
+    request("END_POLL", EndPoll, CORRELATION),
     request("FLOW", Flow, TAG, boolean),
     request("CANCEL", Cancel, TAG, tuples("partition lease_id offset", POSITIONS_MAX)),
     request("SUBSCRIPTIONS", Subscriptions, NAME),

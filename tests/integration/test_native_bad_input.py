@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 import trio
 
+import plait
 from gateways.native.limits import GatewayLimits
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
@@ -500,3 +501,19 @@ async def test_abrupt_disconnects_leak_nothing(tmp_path: Path) -> None:
         assert isinstance(delivered, Deliver)
         assert delivered.runs[0].deliveries == 21
         assert broker.counters.connections_now == 1
+
+
+@pytest.mark.parametrize("nearest", [False, True])
+async def test_closed_subscriptions_free_their_long_polls(tmp_path: Path, nearest: bool) -> None:
+    async with (
+        served_broker(tmp_path, fetches_waiting_max=6) as broker,
+        plait.connect("{}:{}".format(*broker._address)) as client,
+    ):
+        topic = await client.topic("events", partitions=2)
+        await topic.publish("event")
+        for number in range(12):
+            options = {"group": bool(number % 2), "nearest": nearest}
+            async with topic.subscribe(f"g{number}", from_="beginning", **options) as subscription:
+                assert (await anext(subscription)).value == b"event"
+        await client.describe("events")
+        assert [each._session.long_polls for each in broker.gateway._connections.values()] == [0]

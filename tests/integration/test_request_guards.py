@@ -32,7 +32,7 @@ ALLOWED_BY = {
 }
 """Request types by the users who may send them. The users "all" and "admin" also have the single rights."""
 FILTERED = {"LIST", "GROUPS", "EXCHANGES", "TRANSACTIONS"}
-NO_RESOURCE = {"HELLO", "AUTHENTICATE", "PING", "SETTLE", "FLOW", "CANCEL", "CLAIM"}
+NO_RESOURCE = {"HELLO", "AUTHENTICATE", "PING", "SETTLE", "FLOW", "CANCEL", "CLAIM", "END_POLL"}
 """These concern only the connection, or a consumer that CONSUME has attached."""
 SAMPLES = (
     "x",

@@ -71,7 +71,7 @@ MUTANTS = (
         (
             edit(
                 Replicas._apply_change,
-                ("case CreateTopic() | ResizeTopic() | ChangeTopic() if", "case CreateTopic() | ChangeTopic() if"),
+                ("case CreateTopic() | ResizeTopic() |", "case CreateTopic() |"),
             ),
         ),
         Layer.FLEETS,

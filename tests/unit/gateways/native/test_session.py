@@ -41,7 +41,18 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                 "max_frame_bytes": talk.session.max_frame_bytes,
                 "max_record_bytes": talk.broker.limits.max_record_bytes,
                 "max_batch_bytes": talk.broker.limits.max_batch_bytes,
-                "features": ["seen", "pinned", "nearest", "wait", "seek", "id", "error", "flow", "receive"],
+                "features": [
+                    "seen",
+                    "pinned",
+                    "nearest",
+                    "wait",
+                    "seek",
+                    "id",
+                    "error",
+                    "flow",
+                    "end_poll",
+                    "receive",
+                ],
             },
         )
     ]

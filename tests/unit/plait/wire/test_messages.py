@@ -72,6 +72,7 @@ from plait.wire.messages import (
     parse_response,
     read_result,
 )
+from plait.wire.requests import EndPoll
 from plait.wire.transactions import (
     BeginTransaction,
     CommitInTransaction,
@@ -181,6 +182,9 @@ REQUESTS = [
     (queue_admin.Diagnose(1, "q"), "83 18b4 01 6171"),
     (backup.BackupDefinitions(1), "82 18aa 01"),
     (backup.BackupOffsets(1, 2, "g"), "84 18ab 01 02 6167"),
+    (backup.BackupDefinitions(1, False), "83 18aa 01 f4"),
+    (backup.BackupStrings(1, 2, "k"), "84 18ad 01 02 616b"),
+    (EndPoll(1, 2), "83 1825 01 02"),
     (backup.RestoreEntry(1), "82 18ac 01"),
     (partition_transfer.ExportPage(1, "q", 2, "e", 3, 4), "87 18af 01 6171 02 6165 03 04"),
     (partition_transfer.ImportPage(1, "q", 2, True), "85 18b0 01 6171 02 f5"),
