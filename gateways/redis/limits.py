@@ -17,9 +17,10 @@ LOGIN_BYTES_MAX: Final = 16 * 1024
 HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 COMMANDS_MAX: Final = 4_096
 """The size and number of a connection's unanswered commands above which parsing pauses."""
-READ_AHEAD_BYTES_MAX: Final = 64 * 1024 * 1024
-NODE_READ_AHEAD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Unparsed input of a connection, and of all, above which reading pauses.
+READ_AHEAD_BYTES_MAX: Final = 2048 * 1024 * 1024
+READ_AHEAD_BYTES_MIN: Final = 64 * 1024 * 1024
+READ_AHEAD_MEMORY_PERCENT: Final = 50
+"""Unparsed input of all connections above which reading pauses. The minimum applies while memory is tight.
 
 A client that cannot send its whole pipeline within its timeout sends it again.
 """

@@ -380,11 +380,11 @@ class Session(PipelinedSession[Parsed, Request]):
     def _is_input_full(self) -> bool:
         if not (self._unparsed or super()._is_input_full()):
             return False
-        return (
-            not self.logged_in
-            or self._unparsed_bytes >= limits.READ_AHEAD_BYTES_MAX
-            or self.context.unparsed_bytes >= limits.NODE_READ_AHEAD_BYTES_MAX
-        )
+        size_bytes = self.context.unparsed_bytes
+        if not self.logged_in or size_bytes >= limits.READ_AHEAD_BYTES_MAX:
+            return True
+        is_tight = self.node.pressure.memory_percent >= limits.READ_AHEAD_MEMORY_PERCENT
+        return is_tight and size_bytes >= limits.READ_AHEAD_BYTES_MIN
 
     def _may_overfill(self) -> bool:
         """A client may write a whole pipeline before it reads, and would wait forever for the broker to read."""

@@ -90,6 +90,7 @@ class Broker:
         self.node_id = metadata.node_id
         self.incarnation = metadata.incarnation
         self.tasks = tasks
+        self.pressure = forwarder.pressure
         self._metadata = metadata
         self.access = AccessControl(metadata.catalogue, clock, lambda: self.auth.required, limits_reached)
         self.permissions = PermissionAdmin(metadata, tasks)

@@ -500,7 +500,7 @@ class PublishForwarder:
         self.is_deleted = is_deleted
         self.peers = peers
         self.incarnation = incarnation
-        self._pressure = pressure
+        self.pressure = pressure
         self.features = features
         self.node_id = leaders.node_id
         self._queues: dict[int, PublishQueue] = {}
@@ -550,7 +550,7 @@ class PublishForwarder:
     @property
     def is_short_of_memory(self) -> bool:
         """Whether this node has reached its memory limit, and so refuses to forward publishes to other nodes."""
-        return self._pressure.memory_percent >= 100
+        return self.pressure.memory_percent >= 100
 
     @property
     def in_flight(self) -> int:

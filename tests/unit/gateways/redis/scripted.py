@@ -18,6 +18,7 @@ class Scripted:
         """The promises of the commands that have started."""
         self.driver, node, env = Mock(), Mock(), Mock()
         env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
+        node.pressure.memory_percent = 0
         node.auth.new_login.return_value.required = login_required
         table = {
             "WRITE": Command(self._handle, -2, Lane.APPEND),

@@ -65,8 +65,9 @@ def test_protocol_error_follows_the_earlier_replies():
 def test_input_is_read_ahead_up_to_a_limit_while_too_many_commands_wait():
     test = Scripted()
     test.session.receive(b"READ\n" * (limits.COMMANDS_MAX + 1))
-    test.session.receive(b"\n" * (limits.READ_AHEAD_BYTES_MAX - 1))
+    test.session.receive(b"\n" * limits.READ_AHEAD_BYTES_MIN)
     assert not test.session.reading_paused
+    test.session.node.pressure.memory_percent = limits.READ_AHEAD_MEMORY_PERCENT
     test.session.receive(b"\n")
     assert test.session.reading_paused
     test.session.disconnect()
