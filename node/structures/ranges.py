@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import overload
 
 from node.structures.incremental_free import Garbage
+from replication.storage.ranges import CountingRanges
 
 Range = tuple[int, int]
 """(first offset, last offset), both inclusive."""
@@ -84,7 +85,14 @@ def edges_of(ranges: Iterable[Range]) -> list[int]:
     return [edge for first, last in ranges for edge in (first, last + 1)]
 
 
-class Ranges(Sequence[Range]):
+def count_between(edges: array[int], first: int, stop: int) -> int:
+    """Count the offsets from `first` to the exclusive `stop` in the ranges [first, last + 1, ...] of `edges`."""
+    low, high = bisect_right(edges, first), bisect_right(edges, stop)
+    closing, opening = edges[low | 1 : high : 2], edges[low + low % 2 : high : 2]
+    return sum(closing) - sum(opening) - first * (low % 2) + stop * (high % 2)
+
+
+class Ranges(CountingRanges):
     """An immutable sequence of sorted, disjoint ranges, stored as one flat array [first, last + 1, ...]."""
 
     __slots__ = ("_edges",)
@@ -98,6 +106,13 @@ class Ranges(Sequence[Range]):
 
     def __len__(self) -> int:
         return len(self._edges) // 2
+
+    def __iter__(self) -> Iterator[Range]:
+        edges = iter(self._edges)
+        return ((first, stop - 1) for first, stop in zip(edges, edges, strict=True))
+
+    def count_within(self, first: int, last: int) -> int:
+        return count_between(self._edges, first, last + 1)
 
     @overload
     def __getitem__(self, at: int) -> Range: ...
@@ -116,7 +131,7 @@ class Ranges(Sequence[Range]):
 
 
 class RangeSet:
-    """A mutable set of offsets whose memory use grows with the number of ranges.
+    """A mutable set of offsets that takes about 16 bytes per range.
 
     The set stores sorted edges [first, last + 1, ...]. An even index opens a range and an odd index closes it, so
     an update takes two bisections and one slice assignment. The edges are split into bounded blocks of whole
@@ -127,7 +142,7 @@ class RangeSet:
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
         # A block may be empty only if it is the only block.
-        self._blocks: list[list[int]] = [[]]
+        self._blocks = [array("q")]
         self._starts: list[int] = [-1]  # the first edge of each block, but -1 for block 0
         self._count = 0
         for first, last in ranges:
@@ -181,7 +196,7 @@ class RangeSet:
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
         added = last - first + 1 - _covered(edges, low, high, first, last)
-        edge: list[int] = [] if low % 2 else [first]
+        edge = array("q", () if low % 2 else (first,))
         if high % 2 == 0:
             edge.append(last + 1)
         edges[low:high] = edge
@@ -199,7 +214,7 @@ class RangeSet:
         high = bisect_right(edges, last + 1, low)
         removed = _covered(edges, low, high, first, last)
         if removed:
-            edge: list[int] = [first] if low % 2 else []
+            edge = array("q", (first,) if low % 2 else ())
             if high % 2:
                 edge.append(last + 1)
             edges[low:high] = edge
@@ -213,7 +228,7 @@ class RangeSet:
         block = bisect_right(starts, first) - 1
         if block + 1 < len(starts) and starts[block + 1] <= stop:
             end = bisect_right(starts, stop)
-            self._blocks[block:end] = [[edge for edges in self._blocks[block:end] for edge in edges]]
+            self._blocks[block:end] = [array("q", b"".join(self._blocks[block:end]))]
             del starts[block + 1 : end]
         return block
 
@@ -231,10 +246,10 @@ class RangeSet:
             self._starts[block] = edges[0]
 
     def frozen(self) -> Ranges:
-        """Return a copy that later changes do not affect."""
+        """Return an immutable copy."""
         edges = array("q")
         for block in self._blocks:
-            edges.fromlist(block)
+            edges += block
         return Ranges(edges)
 
     def take_garbage(self) -> list[Garbage]:
@@ -242,12 +257,12 @@ class RangeSet:
         return [self._blocks, self._starts]
 
     def clear(self) -> None:
-        self._blocks, self._starts, self._count = [[]], [-1], 0
+        self._blocks, self._starts, self._count = [array("q")], [-1], 0
 
     def fill(self, ranges: Iterable[Range]) -> None:
         """Replace the contents with sorted ranges that neither overlap nor touch."""
         edges = edges_of(ranges)
-        self._blocks, self._starts = [edges], [-1]
+        self._blocks, self._starts = [array("q", edges)], [-1]
         self._count = sum(edges[1::2]) - sum(edges[::2])
         self._changed(0)
 
@@ -304,7 +319,7 @@ class RangeSet:
         return taken
 
 
-def _covered(edges: list[int], low: int, high: int, first: int, last: int) -> int:
+def _covered(edges: array[int], low: int, high: int, first: int, last: int) -> int:
     """Count the set's offsets in first..last, given the range boundaries edges[low:high] that lie within it."""
     if low == high:
         return last - first + 1 if low % 2 else 0

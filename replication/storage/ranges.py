@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 
 from replication.machine.interface import Range
+
+
+class CountingRanges(Sequence[Range]):
+    """Ranges that count their integers without a loop over each range, for logs that have millions."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def count_within(self, first: int, last: int) -> int:
+        """Count the integers that lie in [first, last]."""
 
 
 def overlaps(ranges: Sequence[Range], first: int, last: int) -> bool:
@@ -15,6 +26,8 @@ def overlaps(ranges: Sequence[Range], first: int, last: int) -> bool:
 
 def count_within(ranges: Sequence[Range], first: int, last: int) -> int:
     """Count the integers in `ranges` that lie in [first, last]."""
+    if isinstance(ranges, CountingRanges):
+        return ranges.count_within(first, last)
     count = 0
     for at in range(bisect_left(ranges, first, key=lambda item: item[1]), len(ranges)):
         low, high = ranges[at]

@@ -74,6 +74,10 @@ def test_range_queries_match_a_set(offsets: set[int], asked: Range) -> None:
     assert list(fast.ranges_from(first)) == ranges_of({offset for offset in offsets if offset >= first})
     if first <= last:
         assert fast.covers(first, last) == (span <= offsets)
+        assert fast.frozen().count_within(first, last) == len(span & offsets)
+    frozen = fast.frozen()
+    fast.remove(first, last)
+    assert list(frozen) == ranges_of(offsets)
 
 
 @given(st.lists(RANGES), st.lists(RANGES))
@@ -101,7 +105,7 @@ def test_adjacent_ranges_merge() -> None:
 
 def test_update_changes_few_blocks() -> None:
     many = RangeSet((2 * at, 2 * at) for at in range(10_000))
-    before = list(map(list, many._blocks))
+    before = [block[:] for block in many._blocks]
     many.remove(10_000, 10_000)
     many.add(5_001, 5_001)
     assert sum(block not in before for block in many._blocks) <= 4
