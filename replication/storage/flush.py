@@ -30,6 +30,7 @@ from replication.storage.segment_writer import NewSegment
 from replication.storage.segments import Part
 from replication.storage.settings import StorageSettings
 from replication.storage.snapshot_install import InstallCoordinator, SnapshotInstall
+from replication.storage.snapshot_schedule import SnapshotSchedule
 from replication.storage.snapshots import SnapshotFiles, SnapshotRow, TruncatedRange
 from replication.storage.wal import FOLDER as WAL_FOLDER
 from replication.storage.wal import Wal
@@ -63,6 +64,8 @@ class GroupCapture:
     parts: list[Part] = field(default_factory=list)
     live_version: int = 0
     """The log's `live_version` when the flush began, to detect later changes to the needed offsets."""
+    keeps_row: bool = False
+    """Whether the previous snapshot stays in its file, so that `row` gives only the new end of the log."""
 
 
 def is_needed(entry: Entry, keep_above: int, live: Sequence[Range] | None) -> bool:
@@ -106,6 +109,7 @@ class Flusher:
         """Numbers of the WAL files to flush, oldest first."""
         self.damaged: dict[int, None] = {}
         """Damaged WAL files, which are renamed after the flush instead of deleted."""
+        self.schedule = SnapshotSchedule(environment.clock, settings)
         self.flushes = 0
         self.out_of_space = False
 
@@ -200,11 +204,15 @@ class Flusher:
             live = install.live
             row = install.row(through)
             return GroupCapture(log, row, install.state, entries, install.index, live, install)
-        checkpoint = _checkpoint(log) if new_snapshot else None
+        entries = log.tail.entries_through(through)
+        # a kept row would look older than an unreadable file
+        can_keep = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
+        is_due = new_snapshot and (not can_keep or self.schedule.is_due(log, entries))
+        checkpoint = _checkpoint(log) if is_due else None
+        log.snapshot_requested = False
         if checkpoint is not None and checkpoint.index <= log.snapshot_index:
             checkpoint = None
         old = log.snapshot_row
-        entries = log.tail.entries_through(through)
         last_index, last_term = log.last_before(through)
         row = SnapshotRow(
             log.group,
@@ -223,7 +231,10 @@ class Flusher:
         if old is None and state is None:
             state = b""
         live = checkpoint.live if checkpoint is not None else log.live
-        return GroupCapture(log, row, state, entries, row.index, live, live_version=log.live_version)
+        keeps_row = can_keep and state is None
+        return GroupCapture(
+            log, row, state, entries, row.index, live, live_version=log.live_version, keeps_row=keeps_row
+        )
 
     # ---- segments
 
@@ -279,15 +290,27 @@ class Flusher:
     ) -> tuple[list[SnapshotRow], list[int]]:
         """Write this flush's snapshot file. Return its per-group metadata and the obsolete files' numbers."""
         carried, old = self._snapshot_files.plan_carry_over()
+        moving = {row.group for row in carried}
+        for item in captured:
+            item.keeps_row &= item.log.group not in moving
         groups = {item.log.group for item in captured}
         carried = [row for row in carried if row.group not in groups and not self._is_obsolete_tombstone(row)]
+        ends = [item.row for item in captured if item.keeps_row]
+        ends += [row for row in self._snapshot_files.newest.values() if row.extended and row.group not in groups]
+        rewritten = [item for item in captured if not item.keeps_row]
         salt = self._environment.random.getrandbits(64)
         return await self._environment.tasks.offload(
-            THREAD_QUEUE, partial(self._write_snapshot_file, captured, carried, old, through, salt)
+            THREAD_QUEUE, partial(self._write_snapshot_file, rewritten, carried, ends, old, through, salt)
         )
 
     def _write_snapshot_file(
-        self, captured: list[GroupCapture], carried: list[SnapshotRow], old: list[int], through: int, salt: int
+        self,
+        captured: list[GroupCapture],
+        carried: list[SnapshotRow],
+        ends: list[SnapshotRow],
+        old: list[int],
+        through: int,
+        salt: int,
     ) -> tuple[list[SnapshotRow], list[int]]:
         files = self._snapshot_files
         rows: list[tuple[SnapshotRow, bytes]] = []
@@ -309,7 +332,8 @@ class Flusher:
                 rows.append((row, state))
             else:
                 old = [number for number in old if number != row.number]
-        return files.write(through, salt, rows), old
+        moved = {row.group for row, _ in rows}
+        return files.write(through, salt, rows, [row for row in ends if row.group not in moved]), old
 
     def _is_obsolete_tombstone(self, row: SnapshotRow) -> bool:
         """Return whether `row` is the tombstone of a group that has no data left in any file."""
@@ -325,11 +349,14 @@ class Flusher:
         self, captured: list[GroupCapture], written: list[SnapshotRow], old: list[int], through: int
     ) -> None:
         self._snapshot_files.register(through, written)
-        by_group = {row.group: row for row in written}
         time_slice = TimeSlice(self._environment.clock)
         for item in captured:
             log = item.log
-            log.install_snapshot(by_group[log.group])
+            row = self._snapshot_files.newest[log.group]
+            if item.keeps_row:
+                row.extend(item.row)
+            log.install_snapshot(row)
+            self.schedule.update(log)
             if item.install is not None:
                 item.install.apply(item.row, item.parts)
             else:

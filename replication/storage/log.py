@@ -46,7 +46,7 @@ REPLAY_BYTES = 256 * 1024
 
 class CheckpointSource(Protocol):
     def checkpoint(self) -> Checkpoint | None:
-        """Return the state as of the last applied entry, or None if unavailable. Called on each WAL flush."""
+        """Return the state as of the last applied entry, or None if unavailable. Called by WAL flushes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +101,8 @@ class GroupLog:
         """Hook that strips unneeded messages from an entry during compaction. Keeps its index and offsets."""
         self.pins = 0
         """Number of snapshot transfers reading this log. While nonzero, no new snapshot is taken."""
+        self.snapshot_requested = False
+        """Whether the next flush must take a snapshot, however large the last one is."""
         self.install: SnapshotInstall | None = None
         """The snapshot install in progress, if any."""
         self._installs = installs

@@ -25,6 +25,12 @@ class StorageSettings:
     """A group with at least this many bytes in a flush gets its own segment file."""
     segment_index_bytes: int = 64 * 1024
     """Distance between two points of a segment's sparse index."""
+    large_snapshot_bytes: int = 512 * 1024
+    """Size from which a group's snapshot is not replaced at every flush."""
+    snapshot_log_percent: int = 50
+    """Size of the log after a large snapshot, relative to the snapshot, at which a flush replaces it."""
+    snapshot_defer_ms: int = 600_000
+    """Longest time that flushed entries wait for a snapshot, which reclaiming their disk space needs."""
     compact_below_percent: int = 25
     """A segment file with less than this share of live bytes is rewritten."""
     compact_bytes_per_s: int = 32 * MEBIBYTE

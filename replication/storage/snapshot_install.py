@@ -364,11 +364,16 @@ class InstallCoordinator:
         if log.install is not None and not log.install.committing:
             self._environment.tasks.spawn("install/abandon", log.install.abandon)
 
+    def request_snapshot(self, log: GroupLog) -> trio.Event:
+        """Force a flush that snapshots `log`. The event is set when the flush has ended or cannot run."""
+        synced = trio.Event()
+        log.snapshot_requested = True
+        self._close_file(log, lambda number: self._flushes.append((number, synced)), synced.set)
+        return synced
+
     async def snapshot_now(self, log: GroupLog) -> None:
         """Force a flush that includes `log` and wait for it. Raises StorageFull or StorageFailed."""
-        synced = trio.Event()
-        self._close_file(log, lambda number: self._flushes.append((number, synced)), synced.set)
-        await synced.wait()
+        await self.request_snapshot(log).wait()
         if self._wal.failed is not None:
             raise self._wal.failed
         if self._wal.disk_full:

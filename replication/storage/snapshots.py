@@ -8,6 +8,10 @@ commits the flush of all WAL files up to N.
 A group's newest row is the current one. A file with few current rows is deleted after they are copied to the next
 file. A deleted group keeps a tombstone row while any file has its data. Group ids are never reused, and data is
 never deleted just because its metadata is missing.
+
+A flush may leave a large snapshot and its row in an older file (`storage.snapshot_schedule`). Every later
+directory then ends with a copy of that row which has the log's new end. The header does not count these copies.
+Versions that do not know them take the end from the segments, but cannot tell how far a lost one reached.
 """
 
 from __future__ import annotations
@@ -83,6 +87,13 @@ class SnapshotRow:
     state_crc: int = 0
     number: int = 0
     """Number of the snapshot file."""
+    extended: bool = False
+    """Whether later flushes have moved the end of the log, so that each new file must repeat it."""
+
+    def extend(self, later: SnapshotRow) -> None:
+        """Take the end of the log from a later row for the same snapshot."""
+        self.last_index, self.last_term, self.last_offset = later.last_index, later.last_term, later.last_offset
+        self.extended = True
 
     @property
     def size_bytes(self) -> int:
@@ -122,7 +133,12 @@ class SnapshotFiles:
             return
         finally:
             file.close()
-        self._add_rows(number, decode_rows(directory, header.rows, number), size_bytes)
+        rows = decode_rows(directory, header.rows, number)
+        self._add_rows(number, rows[: header.rows], size_bytes)
+        for later in rows[header.rows :]:
+            row = self.newest.get(later.group)
+            if row is not None and (row.index, row.hard_state) == (later.index, later.hard_state):
+                row.extend(later)
 
     async def read(self, row: SnapshotRow) -> bytes | None:
         """Read a group's state in a thread. Return None if it is damaged."""
@@ -150,12 +166,17 @@ class SnapshotFiles:
         """Return whether another snapshot file also has metadata for `row`'s Raft group."""
         return any(row.group in rows for number, rows in self.files.items() if number != row.number)
 
-    def write(self, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]]) -> list[SnapshotRow]:
-        """Durably write file `number` and return the rows with their locations (blocking). Raises OSError."""
+    def write(
+        self, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]], ends: Sequence[SnapshotRow] = ()
+    ) -> list[SnapshotRow]:
+        """Durably write file `number` and return the rows with their locations (blocking). Raises OSError.
+
+        `ends` has the end of the log for groups whose rows stay in older files.
+        """
         name = f"{FOLDER}/{number:012d}.tmp"
         file = self._disk.create(name)
         try:
-            written = _write(file, number, salt, rows)
+            written = _write(file, number, salt, rows, ends)
             file.sync()
         except OSError:
             self._disk.unlink(name)
@@ -216,21 +237,24 @@ class SnapshotFiles:
             return file.pread(size_bytes, row.state_position + position)
 
 
-def _write(file: File, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]]) -> list[SnapshotRow]:
+def _write(
+    file: File, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]], ends: Sequence[SnapshotRow]
+) -> list[SnapshotRow]:
     written: list[SnapshotRow] = []
     states: list[Buffer] = []
     position = CONTENT_START
     for row, state in rows:
         size_bytes = len(state)
-        written.append(
-            replace(row, number=number, state_position=position, state_bytes=size_bytes, state_crc=crc32c(state))
-        )
+        moved = replace(row, number=number, state_position=position, extended=False)
+        moved.state_bytes, moved.state_crc = size_bytes, crc32c(state)
+        written.append(moved)
         if size_bytes:
             states.append(state)
             position += size_bytes
     if states:
         file.pwrite(states, CONTENT_START)
-    write_directory(file, MAGIC, number, salt, position, len(written), b"".join(map(encode_row, written)))
+    directory = b"".join(map(encode_row, (*written, *ends)))
+    write_directory(file, MAGIC, number, salt, position, len(written), directory)
     return written
 
 
@@ -268,10 +292,10 @@ def _encode_damage(damage: Damage) -> bytes:
 
 
 def decode_rows(directory: memoryview, count: int, number: int) -> list[SnapshotRow]:
-    """Decode each Raft group's metadata from a snapshot file's table of contents."""
+    """Decode the `count` rows of a snapshot file's table of contents, and the copies that follow them."""
     rows: list[SnapshotRow] = []
     at = 0
-    for _ in range(count):
+    while len(rows) < count or at < len(directory):
         row, at = _decode_row(directory, at, number)
         rows.append(row)
     return rows

@@ -367,6 +367,8 @@ class Store:
 
     async def _maintain(self) -> None:
         clock = self._environment.clock
+        for log in self._logs.values():
+            self._flusher.schedule.update(log)
         if self._many_recovered():
             await clock.sleep_until(clock.monotonic_ns() + RECOVERY_FLUSH_DELAY_MS * 1_000_000)
             self._flusher.trigger()
@@ -377,6 +379,8 @@ class Store:
                 await self._manifest.save()
             except OSError as error:
                 raise self._wal.fail(error)
+            for log in self._flusher.schedule.overdue(low_space=self._space.pressure != "none"):
+                self._installs.request_snapshot(log)
             await self._cleaner.clean()
             await self._set_aside()
 

@@ -61,6 +61,9 @@ def settings_of(shape: Shape) -> StorageSettings:
         critical_space_bytes=0,
         janitor_interval_ms=100,
         compact_below_percent=60,
+        large_snapshot_bytes=600,
+        snapshot_log_percent=5_000,
+        snapshot_defer_ms=700,
     )
 
 
@@ -156,7 +159,7 @@ def _in_steps(checkpoint: Checkpoint) -> Steps[bytes]:
     assert isinstance(checkpoint.state, bytes)
     for _ in range(checkpoint.index % STATE_STEPS):
         yield
-    return checkpoint.state
+    return checkpoint.state + (settle_payload([(1, 0)] * 40) if checkpoint.index % 4 else b"")  # mostly large
 
 
 class Life:
