@@ -289,7 +289,8 @@ class Connection:
         self._account(session.buffered_bytes)
         limit = self._owner.limits.input_bytes_max
         if counters.input_bytes_now > limit and session.mid_frame:
-            session.end(LimitReached(f"more than {limit} bytes of unfinished frames are waiting in this broker"))
+            cause = f"more than {limit} bytes of unfinished frames are waiting in this broker"
+            session.end(LimitReached(cause, reason="unfinished_frames"))
             self._account(session.buffered_bytes)
 
     def _account(self, buffered_bytes: int) -> None:

@@ -215,7 +215,9 @@ class Listener(ABC):
 
     async def _refuse(self, stream: Stream) -> None:
         limit = self.limits.connections_max
-        error = LimitReached(f"this broker has {limit} connections, which is its limit; try again later")
+        error = LimitReached(
+            f"this broker has {limit} connections, which is its limit; try again later", reason="connections"
+        )
         try:
             with trio.move_on_after(FINAL_ERROR_S):
                 await stream.send_all(self.encode_refusal(error))

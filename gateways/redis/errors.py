@@ -12,9 +12,11 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 class RedisError(Exception):
     """An error reply. `message` begins with the code, as in "ERR syntax error"."""
 
-    def __init__(self, message: str) -> None:
+    def __init__(self, message: str, limit: str = "") -> None:
+        """`limit` names the limit that was reached, for the metric."""
         super().__init__(message)
         self.message = message
+        self.limit = limit
 
 
 def text(argument: bytes) -> str:

@@ -100,7 +100,8 @@ class Transaction:
                 del context.large_transactions[self]
                 self.requests.clear()
                 raise RedisError(
-                    f"ERR a node's transactions may have {limits.QUEUED_BYTES_MAX} bytes; split this one"
+                    f"ERR a node's transactions may have {limits.QUEUED_BYTES_MAX} bytes; split this one",
+                    "redis_transaction_bytes",
                 )
         if self.failed:
             return
@@ -330,8 +331,13 @@ class Session(PipelinedSession[Parsed, Request]):
         if not isinstance(error, RedisError):
             self.driver.on_internal_error(error)
             error = RedisError("ERR the broker failed on this command; its log has the details")
+        if error.limit:
+            self.count_limit(error.limit)
         self.context.counters.errors[error.message.partition(" ")[0]] += 1
         return error
+
+    def count_limit(self, name: str) -> None:
+        self.node.pressure.limits_reached[name] += 1
 
     def _release(self) -> None:
         del self.context.sessions[self.number]

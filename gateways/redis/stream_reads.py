@@ -86,7 +86,10 @@ async def xrange(request: Request, reverse: bool) -> Reply:
         return NULL_ARRAY
     reply = await reader.complete(key, page, first_id, last_id, count, reverse)
     if reader.left_bytes < 0:
-        raise RedisError(f"ERR the range is larger than {REPLY_BYTES_MAX >> 20} MiB; read it in parts with COUNT")
+        raise RedisError(
+            f"ERR the range is larger than {REPLY_BYTES_MAX >> 20} MiB; read it in parts with COUNT",
+            "redis_reply_bytes",
+        )
     return reply
 
 

@@ -56,13 +56,13 @@ async def run_now(request: Request, operation: Operation) -> Outcome:
         total.matched += outcome.matched
         total.values += outcome.values
         if sum(len(each.data) for each in total.values if each) > REPLY_BYTES_MAX:
-            raise RedisError(_REFUSALS["too_large"])
+            _checked(Outcome(0, [], "too_large"))
     return total
 
 
 def _checked(outcome: Outcome) -> Outcome:
     if outcome.refusal:
-        raise RedisError(_REFUSALS[outcome.refusal])
+        raise RedisError(_REFUSALS[outcome.refusal], "redis_reply_bytes" if outcome.refusal == "too_large" else "")
     return outcome
 
 

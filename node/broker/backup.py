@@ -191,5 +191,6 @@ class BackupEntries:
 def _check_size(encoded: bytearray, advice: str) -> None:
     if len(encoded) > DEFINITIONS_BYTES_MAX:
         raise LimitReached(
-            f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; {advice}"
+            f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; {advice}",
+            reason="backup_definitions",
         )
