@@ -41,6 +41,7 @@ class Unacked:
         self._channel = channel
         self._env = channel.session.env
         self.last_tag = 0
+        self._first_tag = 1  # `by_tag` has no lower tag. Finding its first key gets slower as keys are deleted.
         self.by_tag: dict[int, Delivery] = {}
         """In the order of delivery."""
         self._in_transaction: dict[int, Delivery] = {}
@@ -69,7 +70,10 @@ class Unacked:
             raise AmqpError(Code.PRECONDITION_FAILED, f"unknown delivery tag {tag}")
         if not multiple:
             return {tag: by_tag.pop(tag)}
-        return {each: by_tag.pop(each) for each in list(takewhile(tag.__ge__, by_tag))}
+        first, self._first_tag = self._first_tag, tag + 1
+        is_dense = tag - first <= len(by_tag)
+        tags = filter(by_tag.__contains__, range(first, tag + 1)) if is_dense else takewhile(tag.__ge__, by_tag)
+        return {each: by_tag.pop(each) for each in list(tags)}
 
     def reserve(self, taken: dict[int, Delivery]) -> None:
         """Keep deliveries that an open transaction settles, until `unreserve` or `roll_back`."""
@@ -82,6 +86,7 @@ class Unacked:
     def roll_back(self) -> None:
         if self._in_transaction:
             self.by_tag = dict(sorted({**self.by_tag, **self._in_transaction}.items()))
+            self._first_tag = next(iter(self.by_tag))
             self._in_transaction.clear()
 
     def settle(self, deliveries: Iterable[Delivery], action: str) -> None:

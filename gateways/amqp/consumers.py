@@ -19,7 +19,7 @@ from replication.runtime.actor import Promise
 
 PREFETCH_DEFAULT = 2_000
 """The prefetch limit of a consumer that sets none, as for RabbitMQ's quorum queues."""
-PREFETCH_GROWN_MAX = 1_000_000
+PREFETCH_GROWN_MAX = 50_000_000
 """How far that limit grows on a classic queue, where RabbitMQ has none."""
 CONSUMER_TIMEOUT = "x-consumer-timeout"
 CONSUMERS_MAX = 1_000

@@ -247,9 +247,8 @@ class AttributeIndex:
 
 
 def _snapshot(ordering: FrozenRuns[Ordering], others: list[Steps[bytes]]) -> Steps[list[Any]]:
-    table = yield from ordering.values()
-    numbers = {each: number for number, each in enumerate(table)}
-    runs = yield from ordering.packed(numbers.__getitem__)
+    table = yield from ordering.numbered()
+    runs = yield from ordering.packed(table.__getitem__)
     return [(yield from pack_rows(table)), runs, *(yield from gather_steps(others))]
 
 

@@ -81,7 +81,7 @@ def _held_within(shared: SharedSubscription, ranges: list[Range]) -> Iterator[Ru
 
 def _held_since(shared: SharedSubscription, since_ms: int, consumer: str) -> Iterator[Run]:
     """Yield the offset ranges leased to other consumers at or before `since_ms`, oldest lease first."""
-    for lease in shared.window.leases.by_id.values():
+    for lease in shared.window.leases.oldest_first():
         if lease.consumer != consumer:
             for first, last in lease.ranges:
                 for run in shared.window.states.within(first, last):

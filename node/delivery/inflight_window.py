@@ -23,6 +23,7 @@ from node.delivery.record_state import (
     RETURNED,
     UNDELIVERED,
     RecordState,
+    with_deadline,
 )
 from node.structures.deadline_index import OFFSET_BITS, OFFSET_MASK
 from node.structures.incremental_free import Garbage
@@ -41,8 +42,13 @@ WINDOW_RECORDS_MAX = 1_000_000
 acking every other record of a large lease turns each remaining record into a run.
 """
 
+LARGE_WINDOW_MAX = 50_000_000
+"""Replaces both limits in a *large* window. The leader asks for one in each command, from PARITY_FEATURE on and as
+long as its node has memory to spare.
+"""
+
 WINDOW_LIMIT = "unacknowledged_messages"
-"""The name of both limits in `describe` and the metrics."""
+"""The name of these limits in `describe` and the metrics."""
 
 Run = tuple[int, int, RecordState]
 """(first offset, last offset, state) of consecutive records in the same state."""
@@ -103,7 +109,8 @@ class InflightWindow:
             self.counts[state.kind] += last - first + 1
             if state.suspicion:
                 self.suspects += last - first + 1
-            for low, high in self._rebuild_chunks(first, last):
+            is_indexed = state.kind == RETURNED or self.attributes.expiry.records
+            for low, high in self._rebuild_chunks(first, last) if is_indexed else ():
                 if state.kind == RETURNED:
                     self.make_ready(low, high)
                     self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
@@ -125,7 +132,7 @@ class InflightWindow:
                 yield
 
     def _leased_runs(self) -> Iterator[tuple[int, int, int, str]]:
-        for first, last, state in self.states:
+        for first, last, state in self.states if self.counts[LEASED] else ():
             if state.kind == LEASED:
                 yield first, last, state.lease_id, state.consumer
 
@@ -168,17 +175,16 @@ class InflightWindow:
         """The number of stored offset ranges already checked against the subscription's filter."""
         return self.states.count_before(self.filtered_until)
 
-    @property
-    def free_capacity(self) -> int:
-        """How many more undelivered records may be leased before the window is full."""
-        if len(self.states) >= WINDOW_RANGES_MAX and self.free_range_capacity <= 0:
+    def free_capacity(self, large: bool = False) -> int:
+        """Return how many more undelivered records may be leased before the window is full."""
+        if len(self.states) >= WINDOW_RANGES_MAX and self.free_range_capacity(large) <= 0:
             return 0
-        return max(0, WINDOW_RECORDS_MAX - sum(self.counts) + self.counts[HELD] + self.attributes.waiting)
+        records_max = LARGE_WINDOW_MAX if large else WINDOW_RECORDS_MAX
+        return max(0, records_max - sum(self.counts) + self.counts[HELD] + self.attributes.waiting)
 
-    @property
-    def free_range_capacity(self) -> int:
-        """How many more offset ranges fit in the window, not counting those added by record attributes."""
-        return WINDOW_RANGES_MAX + self.attributes.ranges - len(self.states)
+    def free_range_capacity(self, large: bool = False) -> int:
+        """Return how many more offset ranges fit in the window, not counting those added by record attributes."""
+        return (LARGE_WINDOW_MAX if large else WINDOW_RANGES_MAX) + self.attributes.ranges - len(self.states)
 
     @property
     def attributed_records(self) -> int:
@@ -480,7 +486,7 @@ class InflightWindow:
 
     def set_deadline(self, first: int, last: int, state: RecordState, until_ms: int) -> None:
         self._remove_deadline(first, last, state.until_ms)
-        self.states.assign(first, last, state._replace(until_ms=until_ms))
+        self.states.assign(first, last, with_deadline(state, until_ms))
         self._add_deadline(first, until_ms)
 
     def _add_deadline(self, first: int, until_ms: int) -> None:

@@ -5,11 +5,13 @@ The index is derived from the in-flight window's runs and is not part of snapsho
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 
+from node.delivery.lease_owners import is_anonymous
 from node.structures.ranges import Range, normalize, subtract
 from replication.machine.interface import STEP_ITEMS, Steps
+from replication.machine.snapshot_rows import sorted_in_steps
 
 
 class Lease:
@@ -29,18 +31,25 @@ class Lease:
 
 
 class LeaseIndex:
-    __slots__ = ("_by_consumer", "_records", "by_id")
+    __slots__ = ("_by_consumer", "_connected", "_is_ordered", "_records", "by_id")
 
     def __init__(self) -> None:
-        self.by_id: dict[int, Lease] = {}  # both dicts keep lease ids ascending, which is log order
-        self._by_consumer: dict[str, dict[int, None]] = {}
+        self.by_id: dict[int, Lease] = {}  # ascending, which is log order, except for late leases
+        self._is_ordered = True
+        self._by_consumer: dict[str, dict[int, None]] = {}  # ascending
+        self._connected: set[str] = set()
         self._records: dict[str, int] = {}  # by consumer, > 0
 
     def add(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
         """Add a non-empty lease whose id is higher than all existing ids."""
         self.by_id[lease_id] = Lease(lease_id, consumer, ranges, records)
-        self._by_consumer.setdefault(consumer, {})[lease_id] = None
-        self._records[consumer] = self._records.get(consumer, 0) + records
+        if consumer in self._records:
+            self._by_consumer[consumer][lease_id] = None
+            self._records[consumer] += records
+        else:
+            self._by_consumer[consumer], self._records[consumer] = {lease_id: None}, records
+            if not is_anonymous(consumer):
+                self._connected.add(consumer)
 
     def settle(self, lease_id: int, records: int) -> None:
         """Subtract settled records from a lease, and remove the lease once it is empty."""
@@ -55,6 +64,7 @@ class LeaseIndex:
             if not leases:
                 del self._by_consumer[consumer]
                 del self._records[consumer]
+                self._connected.discard(consumer)
 
     def lease_ids(self, consumer: str, limit: int | None = None) -> list[int]:
         """Return a consumer's lease ids in ascending order, up to `limit` of them."""
@@ -68,14 +78,26 @@ class LeaseIndex:
         """Return the sorted ids of the consumers that hold a lease."""
         return sorted(self._by_consumer)
 
+    def holders(self) -> Collection[str]:
+        """Like `consumers`, but a view in no particular order. Each receive request is a holder."""
+        return self._records.keys()
+
+    def connected(self) -> list[str]:
+        """Like `consumers`, but only those whose leases end with a connection or a node."""
+        return sorted(self._connected)
+
+    def oldest_first(self) -> Iterable[Lease]:
+        if not self._is_ordered:
+            self.by_id, self._is_ordered = {key: self.by_id[key] for key in sorted(self.by_id)}, True
+        return self.by_id.values()
+
     def add_late(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
-        """Add records to a lease that may already exist or whose id may be slightly out of order."""
+        """Add records to a lease that may already exist or whose id may be out of order."""
         lease = self.by_id.get(lease_id)
         if lease is None:
             self.add(lease_id, consumer, ranges, records)
             consumer_leases = self._by_consumer[consumer]
-            for higher in _higher(reversed(self.by_id)):
-                self.by_id[higher] = self.by_id.pop(higher)
+            self._is_ordered = False
             for higher in _higher(reversed(consumer_leases)):
                 consumer_leases[higher] = consumer_leases.pop(higher)
         else:
@@ -92,7 +114,8 @@ class LeaseIndex:
             if number % STEP_ITEMS == 0:
                 yield
         index = cls()
-        for number, (lease_id, (consumer, ranges)) in enumerate(sorted(held.items())):
+        for number, lease_id in enumerate((yield from sorted_in_steps(held))):
+            consumer, ranges = held.pop(lease_id)
             index.add(lease_id, consumer, normalize(ranges), sum(last - first + 1 for first, last in ranges))
             if number % STEP_ITEMS == 0:
                 yield

@@ -46,6 +46,10 @@ def counts_every_timeout(owner: str) -> bool:
     return owner.startswith((_SQS, _ANONYMOUS + COUNTED_REQUEST))
 
 
+def is_anonymous(owner: str) -> bool:
+    return owner.startswith((_SQS, _ANONYMOUS))
+
+
 def is_connection(owner: str) -> bool:
     return owner[:1].isdigit()
 

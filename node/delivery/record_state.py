@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 NEVER_MS = 1 << 62
@@ -143,6 +144,13 @@ class Summary(NamedTuple):
     consumers: int
 
 
+# The caches let the scattered records of one command share a state object, which is half of a run's memory.
+@lru_cache(maxsize=64)
+def with_deadline(state: RecordState, until_ms: int) -> RecordState:
+    return state._replace(until_ms=until_ms)
+
+
+@lru_cache(maxsize=64)
 def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_delivery: bool = True) -> RecordState:
     """Return the state of a record after it is requeued."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1

@@ -40,9 +40,8 @@ def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
 
 def _snapshot(end: int, runs: FrozenRuns[RecordState], extras: list[Any]) -> Steps[list[Any]]:
     """Encode a copy of the record states. `extras` is empty or [attribute encoder, dead-letter rules]."""
-    states = yield from runs.values()
-    numbers = {state: number for number, state in enumerate(states)}
-    packed = yield from runs.packed(numbers.__getitem__)
+    states = yield from runs.numbered()
+    packed = yield from runs.packed(states.__getitem__)
     if extras:
         attributes, rules = extras
         extras = [(yield from attributes), rules]
@@ -82,4 +81,6 @@ def restore_subscription(
         (first, last, table[at]) for first, last, at in unpack_runs(packed)
     )
     yield from subscription.window.rebuild_indexes()
+    if len(subscription.window.states) > SNAPSHOT_RUNS_MAX:  # or the first `live_ranges` would stall
+        yield from subscription.window.states.edges_in_steps()
     return subscription

@@ -167,12 +167,13 @@ class SharedSubscription:
         ranges: Iterable[Sequence[int]],
         lease_ms: int,
         late: bool = False,
+        large: bool = False,
     ) -> list[tuple[int, int, int]]:
         """Lease the available records in `ranges` for `lease_ms`, and return the leased runs in order.
 
         The leader chose the ranges, all below the next offset. Records that are no longer available or do not fit
         in the window are skipped. Each run is (first, last, deliveries including this one). A lease id that still
-        holds records gets nothing, unless `make_durable` sets `late`.
+        holds records gets nothing, unless `make_durable` sets `late`. `large` selects the window's limits.
         """
         window = self.window
         if lease_id in window.leases.by_id and not late:
@@ -194,7 +195,7 @@ class SharedSubscription:
                     window.enter(low, high, leased)
                     granted.append((low, high, leased.deliveries))
             first = max(first, window.end)
-            if first <= last and (last := min(last, first + window.free_capacity - 1)) >= first:
+            if first <= last and (last := min(last, first + window.free_capacity(large) - 1)) >= first:
                 window.fill_to(first)
                 window.end = last + 1
                 leased = RecordState(LEASED, 1, log_time_ms, until_ms, lease_id, consumer, log_time_ms)
@@ -210,11 +211,17 @@ class SharedSubscription:
         return granted if self.uncommitted is None else self._without_uncommitted(granted)
 
     def lease_groups(
-        self, log_time_ms: int, lease_id: int, consumer: str, ranges: Sequence[Sequence[int]], lease_ms: int
+        self,
+        log_time_ms: int,
+        lease_id: int,
+        consumer: str,
+        ranges: Sequence[Sequence[int]],
+        lease_ms: int,
+        large: bool = False,
     ) -> list[Leased]:
         """Like `lease`, but also lease the records in `ranges` that directly follow a message group's head."""
         window = self.window
-        granted = self.lease(log_time_ms, lease_id, consumer, ranges, lease_ms)
+        granted = self.lease(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
         wanted = {offset for first, last in ranges for offset in range(first, last + 1)}
         followers: list[Leased] = []
         for first, last, _ in granted:
@@ -705,7 +712,7 @@ class SharedSubscription:
             records[DELAYED],
             records[DEAD_LETTER_PENDING],
             len(window.states),
-            len(window.leases.consumers()),
+            len(window.leases.holders()),
         )
 
     def cost(self, first: int, last: int) -> int:

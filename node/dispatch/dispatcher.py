@@ -64,7 +64,9 @@ class _ConsumerPool:
         first = min(candidates, key=lambda consumer: consumer.rank, default=None)
         if first is None or self.selector.reserved_count != sum(each.reserved for each in (first, *gets)):
             return gets
-        holders = (name for name in self.shared.consumers() if name not in self.shared.window.cancelled)
+        holders = (
+            name for name in self.shared.window.leases.holders() if name not in self.shared.window.cancelled
+        )
         if any(name != first.consumer_id and not is_node_owner(name) for name in holders):
             return gets
         return gets if self.shared.others_have_uncommitted_acks(first.consumer_id) else [first, *gets]
@@ -107,6 +109,9 @@ class Dispatcher:
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}
+        self.allows_large_windows: Callable[[], bool] = lambda: False
+        self.large = False
+        """Whether the last `choose` applied the limits of a large window, so that its leases must too."""
         self.now_ms = 0
         """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
@@ -222,8 +227,9 @@ class Dispatcher:
         self._behind = unread * mean_record_bytes > UNREAD_BYTES_MAX
         if self._behind:
             return grants
+        self.large = self.allows_large_windows()
         for pool in self._pools.values():
-            was_limited = pool.selector.is_limited
+            was_limited, pool.selector.large = pool.selector.is_limited, self.large
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
             if pool.selector.is_limited and not was_limited:
                 self.on_window_full()

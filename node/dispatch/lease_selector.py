@@ -21,10 +21,12 @@ TURN_RECORDS = 3
 class LeaseSelector:
     """Picks the records of one subscription to lease next, and reserves them so that none is picked twice."""
 
-    __slots__ = ("_shared", "is_limited")
+    __slots__ = ("_shared", "is_limited", "large")
 
     def __init__(self, shared: SharedSubscription) -> None:
         self._shared = shared
+        self.large = False
+        """Whether the limits of a large window apply."""
         self.is_limited = False
         """Whether the last call of `available` found records that a full window holds back."""
 
@@ -140,6 +142,8 @@ class LeaseSelector:
     def _capacity(self) -> int:
         """Return how many more never-delivered records may be selected before the in-flight limit is reached."""
         shared = self._shared
-        if shared.window.reserved.count and shared.window.free_range_capacity <= len(shared.window.reserved):
+        if shared.window.reserved.count and shared.window.free_range_capacity(self.large) <= len(
+            shared.window.reserved
+        ):
             return 0
-        return max(0, shared.window.free_capacity - shared.window.reserved.count)
+        return max(0, shared.window.free_capacity(self.large) - shared.window.reserved.count)

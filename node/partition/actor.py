@@ -96,6 +96,7 @@ class Partition(Actor):
         self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
         self.dispatcher.on_caught_up = lambda: self.post(Poll(), always=True)
+        self.dispatcher.allows_large_windows = context.allows_large_windows
         self.dispatcher.on_window_full = lambda: context.pressure.limits_reached.update([WINDOW_LIMIT])
         self.browser = Browser(
             self.name,

@@ -13,7 +13,7 @@ from cluster.admission.limits import NodePressure
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import FEATURES
+from cluster.model.features import FEATURES, PARITY_FEATURE
 from node.groups.leader_hints import LeaderHints
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import SendBatch
@@ -109,6 +109,10 @@ class PartitionContext:
         own = copy(self)
         own.tasks = ActorTasks(partition, self.tasks)
         return own
+
+    def allows_large_windows(self) -> bool:
+        """Return whether subscriptions may have LARGE_WINDOW_MAX messages in flight."""
+        return self.pressure.memory_percent < 100 and self.features() >= PARITY_FEATURE
 
     def dead_letters_may_be_dropped(self, group: int) -> bool:
         """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""

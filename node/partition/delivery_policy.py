@@ -131,6 +131,8 @@ class DeliveryPolicy:
 def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:
     consumer = grant.consumer
     command = [Command.LEASE.value, consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges]
-    if consumer.whole_groups:
+    if dispatcher.large:
+        command += consumer.whole_groups, True
+    elif consumer.whole_groups:
         command.append(True)
     return command, partial(dispatcher.on_lease_result, grant)

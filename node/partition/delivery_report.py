@@ -61,7 +61,8 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
         return DeliveryReport(0, 0, 0, consumers, 0, stuck, dead_letters)
     leased, age = window.leased_count + dispatcher.soft.records(name), age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
-    if not window.free_capacity and window.end < min(state.last_stable_offset, window.filtered_until):
+    is_full = not window.free_capacity(dispatcher.allows_large_windows())
+    if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
         cause = f"new messages wait while {window.outstanding:,} are unacknowledged or wait for a retry"
         stuck.append(limit_code(WINDOW_LIMIT, cause))
     if code := _diagnose(partition, name, report, idle_ms, now_ms):

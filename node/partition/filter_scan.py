@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from node.delivery.inflight_window import WINDOW_RANGES_MAX
+from node.delivery.inflight_window import LARGE_WINDOW_MAX, WINDOW_RANGES_MAX
 from node.records.entries import batch_of
 from node.records.filtering import ScanPacer, unmatched_ranges
 from node.state.subscriptions import TopicSubscription
@@ -44,6 +44,7 @@ class FilterScanner:
         end: Callable[[], int],
         submit: Callable[[list[Any]], Promise[Any]],
         next_kept: Callable[[int], int] = lambda offset: offset,
+        allows_large_window: Callable[[], bool] = lambda: False,
     ) -> None:
         """`end` returns the last stable offset. `submit` replicates [start, end, non-matching ranges]."""
         self._name = name
@@ -55,6 +56,7 @@ class FilterScanner:
         self._end = end
         self._submit = submit
         self._next_kept = next_kept
+        self._allows_large_window = allows_large_window
         self._active = False
         self._running = False
 
@@ -68,7 +70,7 @@ class FilterScanner:
     def _has_work(self) -> bool:
         shared = self._subscribed.shared
         ahead = shared.window.ready.count + shared.window.filtered_until - shared.window.end
-        ranges_max = WINDOW_RANGES_MAX // 2
+        ranges_max = (LARGE_WINDOW_MAX if self._allows_large_window() else WINDOW_RANGES_MAX) // 2
         return (
             self._active
             and shared.window.filtered_until < self._end()

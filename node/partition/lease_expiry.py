@@ -75,8 +75,9 @@ class LeaseExpiry:
     def release_commands(self, consumers: list[str], loss: Loss) -> list[list[Any]]:
         """Build the commands that requeue the records leased to `consumers`. Call this before detaching them."""
         if not (self._proposals or self._dispatcher.soft):  # otherwise any of them may have an unapplied lease
-            known = {consumer for shared in self._state.shared.values() for consumer in shared.consumers()}
-            known.update(self._dispatcher.ids(), self._state.usage.consumers)
+            known = {*self._dispatcher.ids(), *self._state.usage.consumers}
+            for shared in self._state.shared.values():
+                known.update(filter(shared.leased_by, consumers))
             consumers = [consumer for consumer in consumers if consumer in known]
         return [self._with_loss([Command.CONSUMER_GONE, each], loss) for each in consumers]
 
@@ -92,7 +93,7 @@ class LeaseExpiry:
             return {node for node, incarnation in owners if incarnation < incarnation_of(node)}
 
         stale = stale_nodes(chain(self._state.usage.consumers, self._dispatcher.soft.holders()))
-        stale.update(*(stale_nodes(shared.consumers()) for shared in self._state.shared.values()))
+        stale.update(*(stale_nodes(shared.window.leases.connected()) for shared in self._state.shared.values()))
         attached = stale & stale_nodes(self._dispatcher.ids())
         self._needs_retry = bool(attached)
         if attached:

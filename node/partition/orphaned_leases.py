@@ -22,7 +22,7 @@ def owners_without_deadline(state: PartitionState) -> list[str]:
     found: list[str] = []
     for shared in state.shared.values():
         leases = shared.window.leases
-        for owner in filter(connection_of, shared.consumers()):
+        for owner in filter(connection_of, leases.connected()):
             for _, _, run in shared.window.runs_of_lease(leases.by_id[leases.lease_ids(owner, 1)[0]], 1):
                 if run.until_ms - run.leased_ms >= NO_DEADLINE_MS:
                     found.append(owner)

@@ -10,6 +10,7 @@ partitions has pending dead letters.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Any
 
 import structlog
@@ -180,9 +181,9 @@ class QueueLifecycle:
                 "reattach; try again"
             )
         # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
-        holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].consumers()
+        holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
         name = consumer.consumer_id
-        if any(other != name for other in (*attached, *self._attaching, *holders, *self._state.usage.consumers)):
+        if any(other != name for other in chain(attached, self._attaching, holders, self._state.usage.consumers)):
             raise self._refusal(HAS_OTHERS)
 
     def _refusal(self, reason: int) -> PlaitError:

@@ -163,7 +163,7 @@ class RedriveMover:
         redrive, shared = self._state.redrive, self._state.shared[QUEUE_SUBSCRIPTION]
         if not redrive.is_scanning or redrive.waiting >= WAITING_RECORDS_MAX:
             return
-        if shared.window.free_range_capacity < MOVE_RECORDS:
+        if shared.window.free_range_capacity(self._context.allows_large_windows()) < MOVE_RECORDS:
             raise Overloaded(
                 "the skipped messages form too many separate ranges: consume or purge some of them",
                 reason="ranges",
@@ -324,6 +324,7 @@ class RedriveMover:
         if term != self._term:
             return
         command = [Command.REDELIVER, subscription_id, self._origin.group, step, offsets]
+        command += [True] * self._context.allows_large_windows()
         refusals = await self._context.submit_to_leader(group, command).wait()
         if term == self._term:
             await self._submit(

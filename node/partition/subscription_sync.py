@@ -264,6 +264,7 @@ class SubscriptionSync:
                 lambda: state.last_stable_offset,
                 lambda found: self._submit([Command.FILTER, subscription.name, number, *found]),
                 lambda offset: state.compaction.next_kept(offset),
+                context.allows_large_windows,
             )
             # Consumers may have attached before the local catalogue had the subscription.
             self._scanners[number].poll(self._dispatcher.consumer_count(subscription.name) > 0)

@@ -15,7 +15,8 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from operator import sub
+from itertools import compress, repeat
+from operator import is_, ne, sub
 from typing import Generic, TypeVar, cast
 
 from node.structures.incremental_free import Garbage
@@ -49,14 +50,15 @@ class FrozenRuns(Generic[V]):
         self.count = count
         """The number of runs."""
 
-    def values(self) -> Steps[list[V]]:
-        """Collect the distinct values in order of first appearance."""
-        found: dict[V | None, None] = {}
+    def numbered(self) -> Steps[dict[V, int]]:
+        """Number the distinct values in order of first appearance."""
+        numbers: dict[V, int] = {}
         for values in self._values:
-            found.update(dict.fromkeys(values))
+            for value in dict.fromkeys(values):
+                if value is not None:
+                    numbers.setdefault(value, len(numbers))
             yield
-        found.pop(None)
-        return cast("list[V]", list(found))
+        return numbers
 
     def packed(self, numbers: Callable[[V], int]) -> Steps[bytes]:
         """Encode each run as three integers: the gap since the previous run, its length and `numbers(value)`."""
@@ -84,7 +86,7 @@ class FrozenRuns(Generic[V]):
 class RunMap(Generic[V]):
     """Maps non-negative offsets to values. Unassigned offsets have the value None."""
 
-    __slots__ = ("_count", "_gaps", "_keys", "_owned", "_starts", "_values")
+    __slots__ = ("_count", "_edges", "_gaps", "_keys", "_owned", "_starts", "_values")
 
     def __init__(self) -> None:
         # The first boundary, -1, is below every offset; the last one's value is always None.
@@ -95,6 +97,7 @@ class RunMap(Generic[V]):
         self._gaps = [1]  # per block, the number of None values
         self._owned = [True]  # per block, False if it is shared with a frozen view
         self._count = 0
+        self._edges: dict[int, tuple[list[int], array[int]]] = {}  # by id of a block's keys: (keys, inner edges)
 
     def __len__(self) -> int:
         """Count the runs: ranges of consecutive offsets that share a value other than None."""
@@ -155,17 +158,24 @@ class RunMap(Generic[V]):
 
     def edges(self) -> array[int]:
         """Return the edges (first, last + 1) of each range of offsets that have a value."""
-        edges = array("q")
+        return run_steps(self.edges_in_steps())
+
+    def edges_in_steps(self) -> Steps[array[int]]:
+        """Like `edges`, which is quick afterwards: only blocks that have changed are scanned again."""
+        edges, cached, self._edges = array("q"), self._edges, {}
         inside = False
-        for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
-            if gaps:
-                for key, value in zip(keys, values, strict=True):
-                    if (value is None) is inside:
-                        edges.append(key)
-                        inside = not inside
-            elif not inside:
+        for keys, values in zip(self._keys, self._values, strict=True):
+            found = cached.get(id(keys))
+            if found is None:
+                is_gap = list(map(is_, values, repeat(None)))
+                found = keys, array("q", compress(keys[1:], map(ne, is_gap, is_gap[1:])))
+                yield
+            self._edges[id(keys)] = found
+            if (values[0] is None) is inside:
                 edges.append(keys[0])
-                inside = True
+            edges += found[1]
+            inside = values[-1] is not None
+        self._owned = [False] * len(self._keys)  # so a block that changes becomes another list
         return edges
 
     def get(self, offset: int) -> V | None:
@@ -199,6 +209,7 @@ class RunMap(Generic[V]):
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The map is unusable afterwards."""
+        self._edges.clear()
         return [self._keys, self._values, self._starts]
 
     def chunk_end(self, first: int, runs: int) -> int:

@@ -41,7 +41,7 @@ async def test_refusal_is_counted_once_and_described_through_every_node(tmp_path
 
 
 async def test_full_window_is_described_until_delivery_resumes(tmp_path, monkeypatch):
-    monkeypatch.setattr(inflight_window, "WINDOW_RECORDS_MAX", 2)
+    monkeypatch.setattr(inflight_window, "LARGE_WINDOW_MAX", 2)
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
         queue = await client.queue("jobs")
         await queue.publish_many([b"1", b"2", b"3"])

@@ -41,7 +41,7 @@ def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, *s
 
 def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int) -> None:
     for shared in state.shared.values():
-        for consumer in shared.consumers():
+        for consumer in shared.window.leases.connected():
             if _is_stale(consumer, node, incarnation):
                 shared.consumer_gone(log_time_ms, consumer)
     for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
@@ -51,7 +51,7 @@ def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnatio
 def node_restarted_step(state: State, _: int, log_time_ms: int, node: int, incarnation: int, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
-        for consumer in shared.consumers():
+        for consumer in shared.window.leases.connected():
             if _is_stale(consumer, node, incarnation):
                 runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
     if runs > 0:

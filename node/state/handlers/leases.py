@@ -19,6 +19,7 @@ def lease(
     lease_ms: int,
     ranges: list[list[int]],
     whole_groups: bool = False,
+    large: bool = False,
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges."""
     shared = state.shared.get(subscription)
@@ -27,7 +28,7 @@ def lease(
     if is_sqs_owner(consumer):
         visibility.dead_letter_exhausted(shared, ranges)
     grant = shared.lease_groups if whole_groups else shared.lease
-    runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms)
+    runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
     return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
 
 

@@ -64,7 +64,14 @@ def redriven(
 
 
 def redeliver(
-    state: State, _: int, log_time_ms: int, subscription_id: int, group: int, step: list[int], offsets: list[int]
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription_id: int,
+    group: int,
+    step: list[int],
+    offsets: list[int],
+    large: bool = False,
 ) -> list[list[Any]] | PlaitError:
     """Make a topic's subscription deliver the originals of dead letters again, and return the refusals.
 
@@ -82,7 +89,7 @@ def redeliver(
     window = found.shared.window
     if any((record := window.states.get(offset)) and record.kind == DEAD_LETTER_PENDING for offset in offsets):
         return Unavailable("the subscription has not finished dead-lettering these messages")
-    if window.free_range_capacity < len(offsets):
+    if window.free_range_capacity(large) < len(offsets):
         return Overloaded("the subscription has too many unacknowledged messages: consume some", reason="ranges")
     refusals = []
     for index, offset in enumerate(offsets):

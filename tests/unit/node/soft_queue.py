@@ -190,7 +190,7 @@ class Queue:
             for entry in now:
                 self.follower.apply(entry)
             assert self.follower.snapshot() == self.partition.state.snapshot(), "replicas are equal"
-            leases = list(self.shared.window.leases.by_id)
+            leases = [each.lease_id for each in self.shared.window.leases.oldest_first()]
             assert leases == sorted(leases), "as on a replica that was restored"
             self.turn()
             if entries is not None:

@@ -240,7 +240,7 @@ def test_full_window_leases_only_requeued_records(monkeypatch: pytest.MonkeyPatc
     selector = LeaseSelector(queue)
     for lease_id in range(3):
         queue.lease(100, lease_id, A, [(lease_id, lease_id)], 50)
-    assert queue.window.free_capacity == 0
+    assert queue.window.free_capacity() == 0
     assert queue.lease(100, 9, A, [(3, 3)], 50) == []
     assert (selector.available(100), selector.choose(5, 100)) == (0, [])
     queue.return_(110, [(1, 1, 1)])

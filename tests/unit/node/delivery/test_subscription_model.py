@@ -200,7 +200,7 @@ class History:
         assert subscription.window.leased_count == len(leased)
         assert subscription.summary().returned == len(model.of(RETURNED)) + len(below)
         assert subscription.window.range_count == len(model.runs())
-        assert subscription.window.free_capacity == model.room()
+        assert subscription.window.free_capacity() == model.room()
         assert subscription.next_deadline_ms() == model.deadline()
         assert subscription.window.returned_within() == joined(sorted(model.of(RETURNED) + below))
         assert list(subscription.window.ready) == subscription.window.returned_within()

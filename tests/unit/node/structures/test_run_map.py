@@ -145,6 +145,6 @@ def test_frozen_map_ignores_later_updates(
             packed, steps = end.value, frozen.packed(lambda value: "abc".index(value))
     packed = packed or run_steps(steps)
     assert [(first, last, names[number]) for first, last, number in unpack_runs(packed)] == expected
-    assert run_steps(same.values()) == list(dict.fromkeys(value for _, _, value in expected))
+    assert list(run_steps(same.numbered())) == list(dict.fromkeys(value for _, _, value in expected))
     assert list(fast) == list(slow)
     assert len(fast) == len(slow)
