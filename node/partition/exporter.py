@@ -6,7 +6,6 @@ exists only in that leader's memory, so it must start again after a leader chang
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ from node.partition.transfer_replica import TransferReplica
 from node.records.entries import HAS_ATTRIBUTES, batch_of, encode_batch, read_envelope
 from node.records.export_pages import PAGE_BATCHES, PAGE_BYTES, PAGE_FORMAT, Page, PageBatch
 from node.state.forward_dedup import NO_FORWARD_ID
-from node.structures.ranges import Ranges, edges_of
+from node.structures.paged_ranges import PagedRanges, paged
 from plait.wire.errors import NotFound, Overloaded, StorageDamaged
 from replication.machine.interface import Entry, Range
 from replication.machine.time_slice import TimeSlice
@@ -49,7 +48,7 @@ class ExportedPage(NamedTuple):
 class _Export:
     leader: object
     """The leader role that began it. Two leaders may have begun an export with the same id."""
-    live: Ranges
+    live: PagedRanges
     next_offset: int
     records: int
     expires_ns: int = 0
@@ -73,12 +72,10 @@ class Exporter:
             return live
         oldest = exports[0]  # offsets never become live again, so it covers the others below its end
         end = exports[-1].next_offset
-        edges = oldest.live.edges[:]
-        _append(edges, array("q", (oldest.next_offset, end)))
-        current = _packed(live).edges
-        at = bisect_left(current, end + 1)
-        _append(edges, array("q", (end,) * (at % 2)) + current[at:])
-        return Ranges(edges)
+        pinned = oldest.live.copy()
+        pinned.add([(oldest.next_offset, end - 1)])
+        pinned.replace_from(end, paged(live))
+        return pinned
 
     async def read(self, export_id: str, offset: int, position: int) -> ExportedPage:
         """Return the page at a cursor. The cursor (0, 0) begins the export. Raises PlaitError."""
@@ -111,8 +108,8 @@ class Exporter:
                 reason="backup",
                 retry_after_ms=EXPORTS_RETRY_MS,
             )
-        live = _packed(state.live_entries())
-        records = sum(live.edges[1::2]) - sum(live.edges[::2])
+        live = paged(state.live_entries())
+        records = live.count_within(0, state.next_offset - 1)
         export = self._exports[export_id] = _Export(partition.leader, live, state.next_offset, records)
         self._keep_alive(export)
         export.snapshot = await TimeSlice(self._context.clock).finish(state.frozen())
@@ -192,15 +189,3 @@ def _without_attributes(entry: Entry) -> bytes:
     if envelope.flags & HAS_ATTRIBUTES:
         return encode_batch(envelope.log_time_ms, NO_FORWARD_ID, [batch_of(entry.payload)])
     return bytes(entry.payload)
-
-
-def _packed(ranges: Sequence[Range]) -> Ranges:
-    return ranges if isinstance(ranges, Ranges) else Ranges(array("q", edges_of(ranges)))
-
-
-def _append(edges: array[int], later: array[int]) -> None:
-    """Append the edges of later ranges, merging two that touch and dropping an empty one."""
-    if edges and later and edges[-1] == later[0]:
-        edges[-1:] = later[1:]
-    elif later and later[0] < later[1]:
-        edges += later

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from cluster.model.features import PARITY_FEATURE
 from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.context import PartitionContext
@@ -26,7 +27,7 @@ from node.records.entries import Command, batch_of
 from node.records.rewrite import shrink_entry
 from node.state.compaction import GAPS_MAX, pack_ranges
 from node.state.machine import PartitionState
-from node.structures.ranges import Range, Ranges, extend, intersect, normalize
+from node.structures.ranges import Range, extend, intersect, normalize
 from plait.wire.batch import Record, checked_records, decompress_body, read_header
 from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
 from replication.machine.interface import Entry
@@ -36,27 +37,33 @@ from replication.storage.log import GroupLog
 _logger = structlog.get_logger("plait.compaction")
 
 THREAD_QUEUE = "cleaning"
-KEYS_MAX = 100_000
-"""Maximum keys in a compaction pass's offset map, about 200 bytes each. Later records wait for the next pass."""
+KEYS_MAX = 5_000_000
+"""Maximum keys in a compaction pass's offset map, about 28 bytes each. Later records wait for the next pass."""
 CHUNK_BYTES = 256 * 1024
 """Log bytes that compaction reads per step."""
 WORK_PERCENT = 25
 """Percentage of time that a compaction pass works; it sleeps for the rest."""
+BEHIND_RECORDS = 1_000_000
+"""Uncompacted records from which a pass works for BEHIND_WORK_PERCENT of the time."""
+BEHIND_WORK_PERCENT = 50
 DIRTY_PERCENT = 30
 """Percentage of uncompacted records in a partition that triggers a compaction pass."""
 PASS_INTERVAL_MS = 1_000
 """Minimum interval between compaction passes over a partition."""
 PASS_INTERVAL_MAX_MS = 3_600_000
 """Interval after which any new record triggers a compaction pass; also the delay after an incomplete pass."""
-KEY_BYTES = 16
-"""Keys of at least this length are stored in the offset map as a hash of this length."""
+DIGEST_BYTES = 16
+"""Length of the hash that stands for a key in the offset map."""
+OFFSET_BYTES = 8
+BUCKET_KEYS = 12
+"""Mean keys per bucket of a full offset map."""
 
 
 class Chunk(NamedTuple):
     """The log entries read in one compaction step."""
 
     entries: Sequence[Entry]
-    kept: Ranges
+    kept: Sequence[Range]
     """The offsets in the chunk that have not been compacted away."""
     end: int
     """The offset after the chunk."""
@@ -73,54 +80,57 @@ class SweepResult(NamedTuple):
 
 
 class OffsetMap:
-    """The newest offset of each key, up to a bounded number of keys."""
+    """The newest offset of each key, up to a bounded number of keys.
+
+    Each bucket is a byte string of (digest, offset) entries. That takes a fifth of a dict's memory, and neither
+    growing nor freeing it blocks the event loop for long.
+    """
 
     def __init__(self, limit: int) -> None:
-        self._newest: dict[bytes, int] = {}
-        self._limit = limit
+        self._buckets = [b""] * (limit // BUCKET_KEYS + 1)
+        self._room = limit
         self.full = False
 
     def index(self, chunk: Chunk, before: int) -> int:
         """Index the chunk's keys below offset `before`, and return the first offset not indexed. Blocking."""
-        newest, limit = self._newest, self._limit
-        for record in _records(chunk, before):
-            key = _map_key(record.key)
-            if key is None:
-                continue
-            if len(newest) >= limit and key not in newest:
-                self.full = True
-                return record.offset
-            newest[key] = record.offset
+        buckets = self._buckets
+        for record, digest in _records(chunk, before):
+            number = hash(digest) % len(buckets)
+            bucket, offset = buckets[number], record.offset.to_bytes(OFFSET_BYTES)
+            head, found, rest = bucket.partition(digest)
+            if not found:
+                if not self._room:
+                    self.full = True
+                    return record.offset
+                self._room -= 1
+            buckets[number] = b"".join((head, digest, offset, rest[OFFSET_BYTES:]))
         return min(chunk.end, before)
 
     def sweep(self, chunk: Chunk, before: int, expired_before: int) -> SweepResult:
         """Find superseded records below `before` and tombstones below `expired_before`. Blocking."""
         removable: list[Range] = []
-        tombstones = 0
-        for record in _records(chunk, before):
-            key, offset = _map_key(record.key), record.offset
-            if key is None:
-                continue
-            if self._newest.get(key, offset) > offset or (record.value is None and offset < expired_before):
+        tombstones, buckets = 0, self._buckets
+        for record, digest in _records(chunk, before):
+            offset, bucket = record.offset, buckets[hash(digest) % len(buckets)]
+            at = bucket.find(digest) + DIGEST_BYTES
+            newest = int.from_bytes(bucket[at : at + OFFSET_BYTES]) if at >= DIGEST_BYTES else offset
+            if newest > offset or (record.value is None and offset < expired_before):
                 extend(removable, offset, offset)
             elif record.value is None:
                 tombstones += 1
         return SweepResult(removable, tombstones)
 
 
-def _map_key(key: bytes | None) -> bytes | None:
-    return key if key is None or len(key) < KEY_BYTES else blake2b(key, digest_size=KEY_BYTES).digest()
-
-
-def _kept_bytes(entries: Sequence[Entry], kept: Ranges) -> int:
+def _kept_bytes(entries: Sequence[Entry], kept: Sequence[Range]) -> int:
     """Return the size of the batches without the records that compaction removed. Blocking."""
     return sum(len(batch_of(payload)) for entry in entries if (payload := shrink_entry(entry, kept).payload))
 
 
-def _records(chunk: Chunk, before: int) -> Iterator[Record]:
-    """Yield the chunk's records below offset `before` that have not been compacted away."""
-    kept = chunk.kept
-    at = 0
+def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
+    """Yield the chunk's keyed records below offset `before` that are not compacted away, with their digests."""
+    kept = iter(chunk.kept)
+    first = last = -1
+    new_hash = blake2b(digest_size=DIGEST_BYTES).copy  # twice as fast as the constructor
     for entry in chunk.entries:
         batch = batch_of(entry.payload)
         header = read_header(batch)
@@ -131,12 +141,15 @@ def _records(chunk: Chunk, before: int) -> Iterator[Record]:
         except BatchInvalid:  # keep an undecodable batch; leave the error to the consumer
             continue
         for record in records:
-            if record.offset >= before:
+            offset = record.offset
+            if offset >= before:
                 return
-            while at < len(kept) and kept[at][1] < record.offset:
-                at += 1
-            if at < len(kept) and kept[at][0] <= record.offset:
-                yield record
+            while last < offset:
+                first, last = next(kept, (before, before))
+            if first <= offset and record.key is not None:
+                key_hash = new_hash()
+                key_hash.update(record.key)
+                yield record, key_hash.digest()
 
 
 class LogCleaner:
@@ -160,11 +173,14 @@ class LogCleaner:
         self._tasks = context.tasks
         self._clock = context.clock
         self._lock = context.compaction_lock
+        self._features = context.features
         self._post = post
         self._done = done
         self._term = 0
         self._running = False
         self._not_before_ms = 0
+        self._lift_not_before_ms = 0
+        self._work_percent = WORK_PERCENT
         self._tombstones_removed_before = 0  # tombstones below this offset have been removed
         self._submitted: Promise[Any] | None = None  # the result of the last submitted command
 
@@ -189,13 +205,28 @@ class LogCleaner:
             self._submitted.reject(NotLeader(f"this node is no longer the leader of {self._name}"))
 
     def poll(self, log_time_ms: int) -> None:
-        """Start a compaction pass if one is due."""
-        due_ms = self.due_ms(log_time_ms)
+        """Lift the gap limit and start a compaction pass, if they are due."""
+        if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
+            self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
+            self._post(Submit([Command.COMPACT, b"", True]))
+        due_ms = self._pass_due_ms(log_time_ms)
         if due_ms is not None and due_ms <= log_time_ms:
             self._running = True
             self._tasks.spawn(f"{self._name}/compaction", self._run, self._term, log_time_ms)
 
     def due_ms(self, log_time_ms: int) -> int | None:
+        """Return the log time at which `poll` next has work, or None."""
+        return (
+            max(self._lift_not_before_ms, log_time_ms) if self._can_lift_limit else self._pass_due_ms(log_time_ms)
+        )
+
+    @property
+    def _can_lift_limit(self) -> bool:
+        """Whether GAPS_MAX is obsolete but still applies, after stream deletes or an upgrade."""
+        compacted = self._state.compaction
+        return compacted.end > 0 and not compacted.is_unlimited and self._features() >= PARITY_FEATURE
+
+    def _pass_due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which a pass is next due, or None if one is running or there is no work."""
         if self._running or not self._compacts:
             return None
@@ -272,7 +303,8 @@ class LogCleaner:
             removable = self._within_gap_limit(found, chunk.kept)
             skipped += len(found) - len(removable)
             if removable:
-                await self._submit(term, pass_settings, [Command.COMPACT, pack_ranges(removable)])
+                lift_limit = [True] if self._features() >= PARITY_FEATURE else []
+                await self._submit(term, pass_settings, [Command.COMPACT, pack_ranges(removable), *lift_limit])
         if skipped:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
             return False
@@ -305,9 +337,10 @@ class LogCleaner:
 
     async def _build_offset_map(self, term: int, until: int) -> tuple[OffsetMap, int]:
         """Build the offset map of the uncompacted records. Also return the offset up to which it is complete."""
-        keys = OffsetMap(KEYS_MAX)
         offset = max(self._state.compaction.until, self._state.start_offset)
         until = max(until, offset)
+        keys = OffsetMap(min(KEYS_MAX, until - offset))
+        self._work_percent = BEHIND_WORK_PERCENT if until - offset >= BEHIND_RECORDS else WORK_PERCENT
         while not keys.full and (chunk := await self._read(term, offset, until)) is not None:
             offset = await self._run_throttled(keys.index, chunk, until)
         return keys, offset if keys.full else until
@@ -347,18 +380,19 @@ class LogCleaner:
         await message.promise.wait()
 
     async def _run_throttled(self, work: Callable[..., Any], *args: Any) -> Any:
-        """Run `work` in a thread, then sleep long enough to stay within WORK_PERCENT."""
+        """Run `work` in a thread, then sleep long enough to stay within the pass's share of the time."""
         started_ns = self._clock.monotonic_ns()
         result = await self._tasks.offload(THREAD_QUEUE, partial(work, *args))
         now_ns = self._clock.monotonic_ns()
-        await self._clock.sleep_until(now_ns + (now_ns - started_ns) * (100 - WORK_PERCENT) // WORK_PERCENT)
+        percent = self._work_percent
+        await self._clock.sleep_until(now_ns + (now_ns - started_ns) * (100 - percent) // percent)
         return result
 
-    def _within_gap_limit(self, removable: list[Range], kept: Ranges) -> list[Range]:
-        """Choose ranges to remove within GAPS_MAX offset gaps: first those next to a gap, then the longest."""
+    def _within_gap_limit(self, removable: list[Range], kept: Sequence[Range]) -> list[Range]:
+        """Choose ranges to remove. Where GAPS_MAX applies, prefer those next to a gap, then the longest."""
         found = intersect(removable, list(kept))
         room = GAPS_MAX - self._state.compaction.gaps
-        if len(found) <= room:
+        if len(found) <= room or self._features() >= PARITY_FEATURE:
             return found
         firsts, lasts = {first for first, _ in kept[1:]}, {last for _, last in kept[:-1]}
         longer = [each for each in found if each[0] in firsts or each[1] in lasts]

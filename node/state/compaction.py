@@ -7,22 +7,23 @@ replica skip the gaps, whether or not that replica has rewritten its segments ye
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from node.delivery.discard_counts import COMPACTED
 from node.structures.int_codec import pack, unpack
-from node.structures.packed_ranges import chunk_end_of, count_overlapping_edges
-from node.structures.ranges import Range, Ranges, edges_of, normalize, subtract
+from node.structures.paged_ranges import PagedRanges
+from node.structures.ranges import Range, Ranges, edges_of, subtract
+from node.structures.run_map import HIGHEST_OFFSET
 
 if TYPE_CHECKING:
     from node.delivery.subscription import SharedSubscription
 
 GAPS_MAX = 250_000
-"""Maximum gaps per partition. Each takes 16 bytes in memory and in snapshots. Randomly updated keys leave about
-one gap per two keys.
-"""
+"""Maximum gaps per partition below PARITY_FEATURE, whose snapshots take 16 bytes for each."""
+FLAT_EDGES_MAX = 4_096
+"""Maximum edges that `kept` copies into a flat array, which is faster to query than shared pages."""
 PASSES_MAX = 32
 """Maximum past compaction passes remembered for tombstone retention."""
 
@@ -43,33 +44,27 @@ class CompactionState:
         """The number of tombstones that the last pass left below `until`."""
         self.removed_records = 0
         """The number of records in all gaps."""
-        self._edges = array("q")  # first, last + 1 of each gap
+        self.is_unlimited = False
+        """Whether a PARITY_FEATURE command has lifted GAPS_MAX and allowed the paged snapshot format."""
+        self.end = 0
+        """The offset after the last record that compaction removed, or 0 if it removed none."""
+        self._gaps = PagedRanges()
 
     def __bool__(self) -> bool:
-        return bool(self.until or self._edges)
+        return bool(self.until or self.end)
 
     @property
     def gaps(self) -> int:
-        return len(self._edges) // 2
+        return len(self._gaps)
 
     @property
-    def end(self) -> int:
-        """The offset after the last record that compaction removed, or 0 if it removed none."""
-        return self._edges[-1] if self._edges else 0
+    def is_full(self) -> bool:
+        return not self.is_unlimited and self.gaps >= GAPS_MAX
 
     def add_gaps(self, ranges: Iterable[Range]) -> None:
-        """Add sorted, disjoint ranges of removed records."""
-        fresh = edges_of(ranges)
-        if not fresh:
-            return
-        edges = self._edges
-        low, high = bisect_left(edges, fresh[0]), bisect_right(edges, fresh[-1])
-        low -= low % 2  # include the gaps that overlap either end
-        high += high % 2
-        before = edges[low:high]
-        merged = _union(before, fresh)
-        self.removed_records += _size(merged) - _size(before)
-        edges[low:high] = merged
+        """Add ranges of removed records."""
+        self.removed_records += self._gaps.add(ranges)
+        self._update_end()
 
     def finish_pass(self, until: int, log_time_ms: int, tombstones: int, cutoff_ms: int) -> None:
         """Record a pass that compacted the log up to `until`.
@@ -92,50 +87,43 @@ class CompactionState:
 
     def trim(self, start_offset: int) -> None:
         """Forget the gaps below the log's new start offset."""
-        edges = self._edges
-        at = bisect_right(edges, start_offset)
-        self.removed_records -= _size(edges[: at - at % 2])
-        if at % 2:
-            self.removed_records -= start_offset - edges[at - 1]
-            edges[at - 1] = start_offset
-        del edges[: at - at % 2]
+        if self.end:
+            self.removed_records -= self._gaps.remove_below(start_offset)
+            self._update_end()
 
-    def kept(self, first: int, last: int) -> Ranges:
+    def _update_end(self) -> None:
+        self.end = self._gaps[-1][1] + 1 if self._gaps else 0
+
+    def kept(self, first: int, last: int) -> Sequence[Range]:
         """Return the ranges of first..last that compaction kept."""
-        edges = self._edges
-        low, high = bisect_right(edges, first), bisect_right(edges, last)
+        low, high = self._gaps.rank(first), self._gaps.rank(last)
+        if high - low > FLAT_EDGES_MAX:
+            return self._gaps.complement(first, last)
         found = array("q") if low % 2 else array("q", (first,))
-        found += edges[low:high]
+        found += self._gaps.edges(low, high)
         if high % 2 == 0:
             found.append(last + 1)
         return Ranges(found)
 
     def next_kept(self, offset: int) -> int:
         """Return the first offset at or after `offset` that is not in a gap."""
-        at = bisect_right(self._edges, offset)
-        return self._edges[at] if at % 2 else offset
+        rank = self._gaps.rank(offset)
+        return self._gaps.edge(rank) if rank % 2 else offset
 
     def count_overlapping(self, first: int, last: int) -> int:
         """Count the ranges removed by compaction that overlap first..last."""
-        return count_overlapping_edges(self._edges, first, last)
+        return (self._gaps.rank(last) + 1) // 2 - self._gaps.rank(first) // 2 if first < self.end else 0
 
     def chunk_end(self, first: int, gaps: int) -> int:
         """Return the exclusive end offset of a chunk from `first` with at most `gaps` removed ranges."""
-        return chunk_end_of(self._edges, first, gaps)
+        at = self._gaps.rank(first) // 2 + gaps
+        return self._gaps.edge(2 * at) if at < self.gaps else HIGHEST_OFFSET
 
-    def live(self, first: int, last: int, held: Iterable[Range]) -> Ranges:
+    def live(self, first: int, last: int, held: Iterable[Range]) -> PagedRanges:
         """Return the ranges in first..last to keep on disk: those not compacted away, plus those in `held`."""
-        kept, found, at = self.kept(first, last)._edges, array("q"), 0
-        for low, high in normalize(each for each in held if self.count_overlapping(*each)):
-            begin = bisect_left(kept, low, at)
-            end = bisect_right(kept, high + 1, begin)
-            found += kept[at:begin]
-            if begin % 2 == 0:
-                found.append(low)
-            if end % 2 == 0:
-                found.append(high + 1)
-            at = end
-        return Ranges(found + kept[at:])
+        live = self._gaps.complement(first, last)
+        live.add(each for each in held if self.count_overlapping(*each))
+        return live
 
     def skip_gaps(self, runs: list[Leased], log_time_ms: int, shared: SharedSubscription) -> list[Leased]:
         """Drop records removed by compaction from a new lease, and return the ranges still leased."""
@@ -145,25 +133,31 @@ class CompactionState:
             remaining.extend((*each, deliveries) for each in kept)
             for low, high in subtract([(first, last)], kept):
                 shared.dropped_now[COMPACTED] += shared.drop(log_time_ms, high, low, leased=True)
-        at = bisect_right(self._edges, shared.window.end)
-        if at % 2:  # the window ends inside a gap: skip the whole gap now instead of leasing it piece by piece
-            shared.dropped_now[COMPACTED] += shared.drop(log_time_ms, self._edges[at] - 1, shared.window.end)
+        end = shared.window.end
+        if (after := self.next_kept(end)) > end:  # skip the whole gap now instead of leasing it piece by piece
+            shared.dropped_now[COMPACTED] += shared.drop(log_time_ms, after - 1, end)
         return remaining
 
     def snapshot(self) -> list[Any]:
         """Encode the state for a snapshot. The list is empty if nothing was compacted."""
-        if not self:
+        if not (self or self.is_unlimited):
             return []
-        return [self.until, self.tombstones, [list(each) for each in self.passes], pack(self._edges)]
+        progress = [self.until, self.tombstones, [list(each) for each in self.passes]]
+        if self.is_unlimited:
+            return [*progress, self._gaps.snapshot(), self.removed_records]
+        return [*progress, pack(self._gaps.edges(0, 2 * self.gaps))]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> CompactionState:
         compacted = cls()
         if snapshot:
-            compacted.until, compacted.tombstones, passes, edges = snapshot
+            compacted.until, compacted.tombstones, passes, edges, *removed = snapshot
             compacted.passes = [(until, log_time_ms) for until, log_time_ms in passes]
-            compacted._edges = unpack(edges)
-            compacted.removed_records = _size(compacted._edges)
+            compacted.is_unlimited = bool(removed)
+            gaps = PagedRanges.restored(edges) if removed else PagedRanges.from_edges(unpack(edges))
+            compacted._gaps = gaps
+            compacted.removed_records = removed[0] if removed else gaps.count_within(0, HIGHEST_OFFSET)
+            compacted._update_end()
         return compacted
 
 
@@ -179,19 +173,3 @@ def unpack_ranges(ranges: bytes) -> Ranges:
 
 def _time_of(one: tuple[int, int]) -> int:
     return one[1]
-
-
-def _size(edges: array[int]) -> int:
-    return sum(edges[1::2]) - sum(edges[::2])
-
-
-def _union(one: Sequence[int], other: Sequence[int]) -> array[int]:
-    """Return the union of two sets of ranges, each a flat list of [first, last + 1, ...]."""
-    found = array("q")
-    ranges = [*zip(one[::2], one[1::2], strict=True), *zip(other[::2], other[1::2], strict=True)]
-    for first, stop in sorted(ranges):
-        if found and first <= found[-1]:
-            found[-1] = max(found[-1], stop)
-        else:
-            found.extend((first, stop))
-    return found

@@ -16,7 +16,8 @@ from node.state.forward_dedup import NODE_BITS
 from node.state.stream_idempotence import Idempotence
 from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
-from node.structures.ranges import Range, count, subtract
+from node.structures.ranges import Range, subtract
+from replication.storage.ranges import count_within
 
 BLOCK_ENTRIES = 100
 """An approximate trim stops at a multiple of this offset, like Redis with its default node size."""
@@ -119,7 +120,7 @@ class StreamState:
         return bool(self.live(offset, offset + 1))
 
     def count(self, first: int, end: int) -> int:
-        return count(self.live(first, end))
+        return count_within(self.live(first, end), first, end - 1)
 
     def last_request(self, incarnation: int) -> Stamp | None:
         """Return the last stored request of the node that has or had this incarnation."""

@@ -1,4 +1,4 @@
-"""Encode integer arrays for snapshots and commands as 64-bit little-endian values on every platform."""
+"""Encode integer arrays for snapshots and commands as little-endian values on every platform."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from array import array
 
 
 def pack(numbers: array[int]) -> bytes:
-    """Encode an array of signed 64-bit integers as little-endian bytes."""
+    """Encode an integer array as little-endian bytes."""
     return _little(numbers).tobytes()
 
 
-def unpack(data: bytes) -> array[int]:
-    """Decode an integer array. Raises ValueError unless the length is a multiple of 8."""
-    numbers = array("q")
+def unpack(data: bytes, typecode: str = "q") -> array[int]:
+    """Decode an integer array. Raises ValueError unless the length is a multiple of the item size."""
+    numbers = array(typecode)
     numbers.frombytes(data)
     return _little(numbers)
 

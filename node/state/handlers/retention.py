@@ -17,8 +17,9 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
     state.trim(offset)
 
 
-def compact(state: State, _: int, log_time_ms: int, ranges: bytes) -> None:
+def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False) -> None:
     """Record the ranges that compaction removed."""
+    state.compaction.is_unlimited |= lift_limit
     start = state.start_offset
     removed = [(max(first, start), last) for first, last in unpack_ranges(ranges) if last >= start]
     state.compaction.add_gaps(removed)

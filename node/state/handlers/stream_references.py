@@ -12,7 +12,6 @@ from itertools import filterfalse, groupby, islice
 from typing import Any, NamedTuple
 
 from node.records.stream_ids import Trim
-from node.state.compaction import GAPS_MAX
 from node.state.handlers.interface import State
 from node.structures.ranges import Range, count, subtract
 
@@ -100,7 +99,8 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
         following = TrimPosition(ids[-1] + 1, end)
     kept = [(offset, offset) for offset in sorted(pending)] if trim.ref == References.ACKED else []
     ranges: list[Range] = []
-    for first, last in subtract(stream.live(position.offset, end), kept):
+    live = list(islice(stream.live(position.offset, end), budget + len(kept)))
+    for first, last in subtract(live, kept):
         ranges.append((first, min(last, first + budget - 1)))
         budget -= last - first + 1
         if budget <= 0:
@@ -126,7 +126,7 @@ def trim(
     referenced = list(filter(stream.is_live, pending)) if rule.ref == References.DELETE else []
     state.trim(survivors[0][0] if survivors else stop)
     inner = [each for each in ranges if each[0] >= state.start_offset]
-    if inner and state.compaction.gaps < GAPS_MAX:
+    if inner and not state.compaction.is_full:
         state.compaction.add_gaps(inner)
     for offset in filterfalse(stream.is_live, referenced):
         groups.drop_references(pending[offset])

@@ -11,6 +11,7 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
+from cluster.model.features import PARITY_FEATURE
 from cluster.model.topic_settings import TopicSettings
 from node.partition import log_cleaner as cleaning
 from node.partition.context import PartitionContext
@@ -40,6 +41,10 @@ class Context:
     tasks: Tasks
     clock: Clock
     compaction_lock: trio.Lock = field(default_factory=trio.Lock)
+    level: int = PARITY_FEATURE
+
+    def features(self) -> int:
+        return self.level
 
 
 class World:
@@ -53,7 +58,8 @@ class World:
         self.passes = 0
         self._index = 0
         self._done = trio.Event()
-        context = cast(PartitionContext, Context(environment.tasks, environment.clock))
+        self.context = Context(environment.tasks, environment.clock)
+        context = cast(PartitionContext, self.context)
         log = cast(GroupLog, self.log)
         self.cleaner = LogCleaner("prices/0", self.state, log, context, self.take, lambda: self._done.set())
         self.cleaner.apply_settings(settings)
@@ -229,12 +235,13 @@ async def test_more_keys_than_fit_into_memory_take_more_passes(
         assert world.pairs() == [(f"key {at}", b"4") for at in range(20)]
 
 
-async def test_gap_limit_prefers_the_longest_gaps(
+async def test_gap_limit_prefers_the_longest_gaps_until_the_upgrade(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cleaning, "GAPS_MAX", 2)
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
+        world.context.level = PARITY_FEATURE - 1
         old = [
             ("a", b"1"),
             ("x", b"1"),
@@ -251,6 +258,13 @@ async def test_gap_limit_prefers_the_longest_gaps(
         assert world.state.compaction.until == 0, (
             "the pass is incomplete: removing tombstones would resurrect old values"
         )
+        await world.compact()
+        assert len(world.state.compaction.snapshot()) == 4, "the format of the releases"
+        world.context.level = PARITY_FEATURE
+        world.stamp_ms += cleaning.PASS_INTERVAL_MAX_MS
+        await world.compact()
+        assert world.pairs() == [("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
+        assert world.state.compaction.is_unlimited
 
 
 def test_records_without_a_key_are_refused() -> None:

@@ -92,3 +92,18 @@ def test_tombstones_expire_despite_the_limit_on_recorded_passes() -> None:
         assert len(compacted.passes) <= compacted_module.PASSES_MAX
         if now > 300:
             assert compacted.compacted_by(now - 100) > now - 300
+
+
+def test_lifted_gap_limit_survives_a_snapshot() -> None:
+    gaps = compacted_module.GAPS_MAX + 1
+    state = PartitionState(is_queue=False)
+    state.next_offset = 2 * gaps
+    state.apply(command_entry(1, 1, [Command.COMPACT, pack_ranges((at, at) for at in range(0, 2 * gaps, 2))]))
+    flat = state.snapshot()
+    state.apply(command_entry(2, 1, [Command.COMPACT, b"", True]))
+    assert len(state.snapshot()) < 5 * gaps < 16 * gaps < len(flat)
+    for snapshot, is_full in (flat, True), (state.snapshot(), False):
+        state.restore(snapshot)
+        assert (state.compaction.is_full, state.stream.length) == (is_full, gaps)
+        assert state.stream.count(1, 2 * gaps - 1) == gaps - 1
+        assert state.live_entries()[-2:] == [(2 * gaps - 3,) * 2, (2 * gaps - 1,) * 2]
