@@ -15,7 +15,6 @@ from gateways.redis.replies import Reply
 from gateways.redis.stream_ids import format_id
 from node.broker.streams import StreamEntry
 from plait.wire import dead_letters
-from plait.wire.checks import RECORD_HEADERS_MAX
 from plait.wire.errors import BatchInvalid
 from plait.wire.records import read_headers
 from plait.wire.varint import varint
@@ -32,6 +31,8 @@ ESCAPED = "redis.field."
 RENAMED = b"redis.header."
 """Prefix of the field for another protocol's header that has a body field's name, and would hide the body."""
 _RESERVED_PREFIXES = ("plait.", "amqp.", "sqs.", "redis.")
+FIELDS_AS_HEADERS_MAX = 1_024
+"""An entry with this many fields is packed into the body."""
 _NO_HEADERS = varint(0)
 _CACHED_NAME_BYTES_MAX = 256
 
@@ -43,7 +44,7 @@ def to_record(fields: Sequence[bytes]) -> Content:
     """Convert [name, value, ...]."""
     if len(fields) == 2 and fields[0] == BODY_FIELD:
         return None, fields[1], _NO_HEADERS
-    if len(fields) >= 2 * RECORD_HEADERS_MAX:
+    if len(fields) >= 2 * FIELDS_AS_HEADERS_MAX:
         return _packed(fields)
     key, end = (fields[-1], len(fields) - 2) if fields[-2] == KEY_FIELD else (None, len(fields))
     body, marker = None, b""

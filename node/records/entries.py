@@ -108,7 +108,9 @@ class Command(IntEnum):
     DROP_UNDECODABLE = 90
     """(subscription, items): like ACK, but count the records as discarded."""
     COMPACT = 55
-    """(packed ranges): remove records superseded by newer ones with the same key."""
+    """(packed ranges, lift limit): remove records superseded by newer ones with the same key. The last field is
+    optional, needs PARITY_FEATURE, and lifts the partition's limit on gaps.
+    """
     COMPACTED = 56
     """(until, tombstones, before_ms): finish a compaction pass that left unique keys and `tombstones` tombstones
     below `until`. Passes older than `before_ms` may be forgotten.

@@ -285,9 +285,9 @@ class SetStreamIdRpc(StreamRpc[str]):
 
 def check_gaps(partition: Partition) -> None:
     """Raise LimitReached if the stream cannot remember more deleted entries."""
-    if partition.state.compaction.gaps >= GAPS_MAX:
+    if partition.state.compaction.is_full:
         raise LimitReached(
-            f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it before deleting more",
+            f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it, or upgrade every node",
             reason="deleted_entries",
         )
 
