@@ -85,6 +85,7 @@ def run(meter, size):
     broker.kill()
     broker.start()
     log.check(0, 1)
-    with meter.phase("Read a compacted record, after a crash", 3 * SAMPLE):
+    sample = min(SAMPLE, size // 10)
+    with meter.phase("Read a compacted record, after a crash", 3 * sample):
         for first in 0, half, size:
-            log.check(first, SAMPLE)
+            log.check(first, sample)
