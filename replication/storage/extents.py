@@ -43,6 +43,17 @@ class Extents:
             if extent.first == part.first_index:  # the first offset is known only at the start of a part
                 next_offset = part.first_offset if next_offset is None else min(part.first_offset, next_offset)
 
+    def plus(self, parts: Iterable[Part]) -> Extents:
+        """Return these extents with more parts. Parts at the end of the log do not cost a rebuild."""
+        later = Extents(parts)
+        if self.all and later.all and later.parts[0].first_index <= self.all[-1].last:
+            return Extents([*self.parts, *later.parts])
+        first_offset = min((extent.part.first_offset for extent in later.with_records), default=None)
+        if self.with_records and first_offset is not None and first_offset <= self.with_records[-1].max_offset:
+            return Extents([*self.parts, *later.parts])
+        later.parts[:0], later.all[:0], later.with_records[:0] = self.parts, self.all, self.with_records
+        return later
+
     @property
     def last(self) -> Extent | None:
         return self.all[-1] if self.all else None

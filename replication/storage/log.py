@@ -421,11 +421,12 @@ class GroupLog:
                 if part.origin <= cut.through:
                     part.hide(cut.index + 1, cut.last)
         self._segments.changed = True
-        self.extents = Extents([*self.parts, *found])
+        self.extents = self.extents.plus(found)
 
     def replace_parts(self, old: Sequence[Part], new: Sequence[Part]) -> None:
         """Replace segment parts that were rewritten or are no longer needed."""
-        self.extents = Extents(part for part in self.parts if not any(part is removed for removed in old))
+        removed = set(map(id, old))
+        self.extents = Extents(part for part in self.parts if id(part) not in removed)
         self.install_parts(new)
 
     def install_snapshot(self, row: SnapshotRow) -> None:

@@ -43,6 +43,8 @@ SMALL_FILE_BYTES = 256 * 1024
 """Size under which files are merged once there are SMALL_FILES_MAX of them."""
 SMALL_FILES_MAX = 16
 """Number of small files that triggers a merge."""
+SURVEY_PAUSE_US = 100
+"""Pause between two searches for dead data, per segment part. Keeps their CPU time to a few percent."""
 SURVEY_RANGES = 1_000
 """Number of needed offset ranges from which a log's size estimate runs in a thread, not on the event loop."""
 
@@ -88,6 +90,12 @@ class SegmentCleaner:
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
         self._needed_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
         self.compaction = CompactionStats()
+        self._next_pass_ns = self._polled_ns = 0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a periodic pass should run. Passes are rarer on a node with many parts, unless space is low."""
+        return self._space.pressure != "none" or self._environment.clock.monotonic_ns() >= self._next_pass_ns
 
     async def clean(self) -> None:
         """Run one pass of deletion and compaction. Raises StorageFailed."""
@@ -97,10 +105,14 @@ class SegmentCleaner:
         try:
             live_bytes = await self._survey()
             await self._remove_retired()
-            chosen = self._choose(live_bytes)
-            if chosen:
+            self._polled_ns = self._environment.clock.monotonic_ns()
+            while chosen := self._choose(live_bytes):
                 await self._rewrite(chosen)
                 await self._remove_retired()
+                if self.is_due:
+                    break
+                for number in chosen:
+                    del live_bytes[number]
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise self._fail(error)
@@ -118,7 +130,9 @@ class SegmentCleaner:
         time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
+        parts = 0
         for log in self._logs():
+            parts += len(log.parts)
             dead = [part for part in log.parts if is_dead(log, part)]
             if dead:
                 log.replace_parts(dead, ())
@@ -128,6 +142,8 @@ class SegmentCleaner:
         for number in sorted(seen):
             if number in self._files.files and number not in live_bytes:
                 self._files.retire(number)
+        pause_ms = parts * SURVEY_PAUSE_US // 1_000 - self._settings.janitor_interval_ms
+        self._next_pass_ns = self._environment.clock.monotonic_ns() + pause_ms * 1_000_000
         self.compaction.live_bytes = sum(live_bytes.values())
         self.compaction.segment_bytes = sum(file.size_bytes for file in self._files.files.values())
         return live_bytes
@@ -176,13 +192,14 @@ class SegmentCleaner:
 
     async def _rewrite(self, numbers: Sequence[int]) -> None:
         new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE)
-        self._polled_ns = self._environment.clock.monotonic_ns()
-        replaced: list[tuple[GroupLog, Part]] = []
+        replaced: dict[GroupLog, list[Part]] = {}
+        time_slice, inputs = TimeSlice(self._environment.clock), set(numbers)
         try:
             for log in self._logs():
-                for part in [part for part in log.parts if part.number in numbers]:
+                for part in [part for part in log.parts if part.number in inputs]:
                     await self._copy(log, part, new)
-                    replaced.append((log, part))
+                    replaced.setdefault(log, []).append(part)
+                await time_slice.maybe_yield()
             number = await new.commit([])
         except CorruptEntries:
             await new.abandon()
@@ -196,7 +213,7 @@ class SegmentCleaner:
             raise
         if number is not None:
             self._files.add(number, new.salt, new.parts)
-        self._replace(replaced, new.parts)
+        await self._replace(replaced, new.parts)
         for number in numbers:
             self._files.retire(number)
             self._needed_bytes.pop(number, None)
@@ -240,13 +257,15 @@ class SegmentCleaner:
             self._polled_ns = now_ns
             await self._environment.tasks.offload("wal-files", self._space.poll)
 
-    def _replace(self, replaced: Sequence[tuple[GroupLog, Part]], parts: Sequence[Part]) -> None:
+    async def _replace(self, replaced: Mapping[GroupLog, Sequence[Part]], parts: Sequence[Part]) -> None:
         """Point each log at the compacted copy of its entries."""
         by_key = {part.key: part for part in parts}
-        for log, old in replaced:
-            if any(part is old for part in log.parts):  # the part may have been dropped during the rewrite
-                new = by_key.get(old.key)
-                log.replace_parts([old], [new] if new is not None else [])
+        time_slice = TimeSlice(self._environment.clock)
+        for log, copied in replaced.items():
+            current = set(map(id, log.parts))  # a part may have been dropped during the rewrite
+            old = [part for part in copied if id(part) in current]
+            log.replace_parts(old, [by_key[part.key] for part in old if part.key in by_key])
+            await time_slice.maybe_yield()
 
 
 def _add(

@@ -37,7 +37,7 @@ THREAD_QUEUE = "segments"
 class SegmentFile:
     """In-memory metadata of one segment file."""
 
-    __slots__ = ("number", "parts", "pins", "salt_seed")
+    __slots__ = ("number", "parts", "pins", "salt_seed", "size_bytes")
 
     def __init__(self, number: int, seed: int, parts: list[Part]) -> None:
         self.number = number
@@ -45,11 +45,8 @@ class SegmentFile:
         self.parts = parts
         self.pins = 0
         """Number of running or queued reads. A pinned file is not deleted."""
-
-    @property
-    def size_bytes(self) -> int:
+        self.size_bytes = sum(part.size_bytes for part in parts)
         """Total size of the file's entries."""
-        return sum(part.size_bytes for part in self.parts)
 
 
 class SegmentFiles:
@@ -98,6 +95,12 @@ class SegmentFiles:
         for files in (self.files, self.retired):
             for file in files.values():
                 yield from (part for part in file.parts if part.group == group)
+
+    def groups(self) -> set[int]:
+        """Return the groups that have entries in any segment file, even one awaiting deletion."""
+        return {
+            part.group for files in (self.files, self.retired) for file in files.values() for part in file.parts
+        }
 
     async def read_index(self, part: Part, first_index: int, max_bytes: int) -> list[Entry]:
         """Read a part's entries from `first_index`, in a thread. Raises CorruptEntries."""

@@ -7,6 +7,7 @@ the state, so a large snapshot stays in place until the log after it has a compa
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 
 from replication.machine.interface import Entry
 from replication.runtime.environment import Clock
@@ -39,7 +40,8 @@ class SnapshotSchedule:
         """Return whether the flush of the entries `unflushed` should replace the log's large snapshot."""
         row = log.snapshot_row
         assert row is not None, "the log has no snapshot"
-        log_bytes = sum(part.size_bytes for part in log.parts if part.first_index > row.index)
+        uncovered = takewhile(lambda part: part.first_index > row.index, reversed(log.parts))
+        log_bytes = sum(part.size_bytes for part in uncovered)
         log_bytes += sum(RECORD_BYTES + len(entry.payload) for entry in unflushed if entry.index > row.index)
         return log.snapshot_requested or log_bytes * 100 >= row.state_bytes * self._settings.snapshot_log_percent
 

@@ -381,7 +381,8 @@ class Store:
                 raise self._wal.fail(error)
             for log in self._flusher.schedule.overdue(low_space=self._space.pressure != "none"):
                 self._installs.request_snapshot(log)
-            await self._cleaner.clean()
+            if self._cleaner.is_due:
+                await self._cleaner.clean()
             await self._set_aside()
 
     async def _set_aside(self) -> None:
