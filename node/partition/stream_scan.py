@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from operator import attrgetter, itemgetter
 
-from node.records.cache import DecodedBatch
+from node.records.cache import DecodedBatch, Rest
 from node.records.decompress import decode_in_thread, decode_inline
 from node.records.stream_ids import BatchIds, StreamEntry
 from node.state.machine import PartitionState
@@ -146,18 +146,22 @@ class StreamScan:
             low, high = max(low, entry.base_offset), min(high, entry.base_offset + entry.record_count - 1)
             if self._stream.count(low, high + 1) <= high - low:  # some were removed during the read
                 continue
-            entries = await self._entries(entry, low, high)
+            entries = await self._entries(entry, low, high, high if reverse else low)
             size_bytes += _size_bytes(entries)
             found += reversed(entries) if reverse else entries
-            first, end = (first, low) if reverse else (high + 1, end)
+            first, end = (first, entries[0].offset) if reverse else (entries[-1].offset + 1, end)
         if found:
             self._positions.add(found[-1].id, found[-1].offset)
         return found
 
-    async def _entries(self, entry: Entry, first: int, last: int) -> list[StreamEntry]:
+    async def _entries(self, entry: Entry, first: int, last: int, start: int) -> list[StreamEntry]:
+        """Return the entries from offset `first` to `last` that are in the batch's section with `start`."""
         batch = self._decoded
-        if batch is None or batch.first != entry.base_offset:
-            batch = self._decoded = await self._decode(entry)
+        if batch is None or not batch.first <= start <= batch.last:
+            batch = self._decoded = await self._decode(
+                entry, start, batch.take_rest(entry, start) if batch else None
+            )
+        first, last = max(first, batch.first), min(last, batch.last)
         run = batch.run(first, last)
         if run is None or run.last_offset != last:
             raise StorageDamaged(f"records at offsets {first} to {last} are missing from disk; nothing was read")
@@ -166,9 +170,9 @@ class StreamScan:
             for entry_id, record in zip(BatchIds(entry).between(first, last), iterate_run(run), strict=False)
         ]
 
-    async def _decode(self, entry: Entry) -> DecodedBatch:
-        work = partial(DecodedBatch, entry)
-        batch = decode_inline(work, entry.record_count)
+    async def _decode(self, entry: Entry, offset: int, rest: Rest | None) -> DecodedBatch:
+        work = partial(DecodedBatch, entry, offset, rest=rest)
+        batch = None if rest else decode_inline(work, entry.record_count)
         return batch if batch is not None else await decode_in_thread(self._tasks, work)
 
     async def _batch(self, offset: int, read_from: int, read_bytes: int) -> Entry | None:

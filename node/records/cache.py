@@ -2,19 +2,22 @@
 
 A batch is hot if the log has it in memory, warm if it came with the last disk read, and otherwise cold. It is
 decoded once (decompressed, with record positions indexed), and any run of its records is then a slice. Cold
-batches, and batches large enough to need a thread, require `load` first.
+batches, and batches large enough to need a thread, require `load` first. A very large batch is decoded and cached
+one section at a time.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
+from operator import attrgetter
 
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.records.entries import batch_of
-from plait.wire.batch import BatchHeader, RecordRun, decompress_body, positions, read_header, run_of
+from plait.wire.batch import BatchHeader, RecordRun, positions, read_header, run_of, sections
 from plait.wire.errors import BatchInvalid, StorageDamaged, Unavailable
+from plait.wire.records import Section
 from plait.wire.sparse_batch import has_gaps, offset_deltas
 from replication.machine.interface import Entry
 from replication.runtime.environment import Tasks
@@ -24,39 +27,69 @@ CACHED_BATCHES_MAX = 64
 """Maximum decoded batches cached per partition."""
 CACHED_BYTES_MAX = 8 << 20
 """Maximum decoded bytes cached per partition. The newest batch is kept whatever its size."""
+CACHED_SECTIONS_MAX = 3
+"""Maximum sections of large batches cached per partition. A reader that loses its section must start over."""
 COLD_READ_BYTES = 1 << 20
 """The size of one disk read."""
 
+Rest = tuple[Iterator[Section], int, int]
+"""The sections of a batch that are not decoded yet, the number of their records, and their first offset."""
+
 
 class DecodedBatch:
-    """A decompressed batch whose records can be sliced by offset."""
+    """A decompressed batch, or one section of it, whose records can be sliced by offset."""
 
-    __slots__ = ("body", "deltas", "first", "header", "last", "starts")
+    __slots__ = ("_rest", "base_offset", "body", "deltas", "first", "header", "last", "starts", "weight")
 
-    def __init__(self, entry: Entry, max_bytes: int = DECODED_BYTES_MAX) -> None:
-        """Decode an entry's batch. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
+    def __init__(
+        self, entry: Entry, offset: int = 0, max_bytes: int = DECODED_BYTES_MAX, rest: Rest | None = None
+    ) -> None:
+        """Decode the section of an entry's batch that covers `offset`, continuing from `rest` if given.
+
+        Raises BatchInvalid if the batch is malformed or decompresses beyond `max_bytes`.
+        """
         batch = batch_of(entry.payload)
         self.header: BatchHeader = read_header(batch)
         if self.header.is_control:
             raise BatchInvalid(
                 f"the batch at offset {entry.base_offset} is a transaction marker and contains no messages"
             )
-        self.first = entry.base_offset
-        self.last = entry.base_offset + entry.record_count - 1
-        self.body = decompress_body(batch, self.header, max_bytes)
-        self.starts = positions(self.body)
-        deltas = offset_deltas(self.body, self.header, self.starts)
-        self.deltas = deltas if has_gaps(self.header) else None
-        """Offset deltas of the remaining records if the batch was rewritten with gaps, otherwise None."""
+        self.base_offset = entry.base_offset
+        parts, left, self.first = rest or (
+            sections(batch, self.header, max_bytes),
+            self.header.count,
+            entry.base_offset,
+        )
+        while True:
+            self.body, section = next(parts)
+            left -= section.count
+            self.starts = positions(self.body)
+            deltas = offset_deltas(self.body, section, self.starts)
+            self.last = entry.base_offset + (deltas[-1] if left else entry.record_count - 1)
+            if not left or offset <= self.last:
+                break
+            self.first = self.last + 1
+        self._rest = (parts, left, self.last + 1) if left else None
+        self.deltas = deltas if has_gaps(section) else None
+        """Offset deltas of the records if they are not all those of the published batch, otherwise None."""
+        self.weight = len(self.body) if section is self.header else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
+        """What it counts toward CACHED_BYTES_MAX."""
+
+    def take_rest(self, entry: Entry, offset: int) -> Rest | None:
+        """Hand over the decoder, if it has yet to reach `offset` of `entry`."""
+        if self.base_offset != entry.base_offset or offset <= self.last:
+            return None
+        rest, self._rest = self._rest, None
+        return rest
 
     def run(self, first: int, last: int) -> RecordRun | None:
         """Return the records first..last, stopping at any removed record. Return None if `first` was removed."""
-        deltas, at, until = self.deltas, first - self.first, last - self.first
+        deltas, at, until = self.deltas, first - self.base_offset, last - self.base_offset
         if deltas is None:
             return run_of(self.header, self.body, self.starts, at, until)
         delta, at = at, bisect_left(deltas, at)
-        until = at
-        while until < len(deltas) and deltas[until] == delta + until - at and deltas[until] <= last - self.first:
+        highest, until = until, at
+        while until < len(deltas) and deltas[until] == delta + until - at and deltas[until] <= highest:
             until += 1
         if until == at:
             return None
@@ -72,7 +105,7 @@ class RecordCache:
         """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""
         self._log = log
         self._tasks = tasks
-        self._decoded: dict[int, DecodedBatch] = {}  # by base offset, least recently used first
+        self._decoded: dict[int, DecodedBatch] = {}  # by first offset, least recently used first
         self._decoded_bytes = 0
         self._current: DecodedBatch | None = None  # the most recently used batch
         self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
@@ -151,11 +184,13 @@ class RecordCache:
         An undecodable batch gives True, and the next read raises its error.
         """
         try:
-            batch = self._decode(entry)
+            batch = self._decode(entry, offset)
             if batch is None:
                 assert self._tasks is not None, "without threads, every batch is decoded inline"
-                batch = await decode_in_thread(self._tasks, partial(DecodedBatch, entry))
-                self._touch(entry, batch)
+                earlier = sorted(self._decoded.values(), key=attrgetter("first"), reverse=True)
+                rest = next(filter(None, (each.take_rest(entry, offset) for each in earlier)), None)
+                batch = await decode_in_thread(self._tasks, partial(DecodedBatch, entry, offset, rest=rest))
+                self._touch(batch)
         except BatchInvalid as error:
             self._invalid = entry.base_offset, error
             return True
@@ -171,30 +206,34 @@ class RecordCache:
         if current is not None and current.first <= offset <= current.last:
             return current
         entry = self._hot(offset) or self._from_warm(offset)
-        return self._decode(entry) if entry is not None else None
+        return self._decode(entry, offset) if entry is not None else None
 
-    def _decode(self, entry: Entry) -> DecodedBatch | None:
-        """Return an entry's decoded batch, or None if decoding needs a thread. Raises BatchInvalid."""
+    def _decode(self, entry: Entry, offset: int) -> DecodedBatch | None:
+        """Return an entry's records around `offset`, or None if decoding needs a thread. Raises BatchInvalid."""
         batch = self._decoded.get(entry.base_offset)
+        if batch is None or batch.last < offset:
+            later = self._decoded.values() if offset > entry.base_offset else ()  # a later section of the batch
+            batch = next((each for each in later if each.first <= offset <= each.last), None)
         if batch is None:
             if self._invalid is not None and self._invalid[0] == entry.base_offset:
                 raise self._invalid[1]
             if self._tasks is None:
-                batch = DecodedBatch(entry)
-            elif (batch := decode_inline(partial(DecodedBatch, entry), entry.record_count)) is None:
+                batch = DecodedBatch(entry, offset)
+            elif (batch := decode_inline(partial(DecodedBatch, entry, offset), entry.record_count)) is None:
                 return None
-        self._touch(entry, batch)
+        self._touch(batch)
         return batch
 
-    def _touch(self, entry: Entry, batch: DecodedBatch) -> None:
+    def _touch(self, batch: DecodedBatch) -> None:
         """Mark a batch as most recently used, and evict batches beyond the cache limits."""
-        if self._decoded.pop(entry.base_offset, None) is None:
-            self._decoded_bytes += len(batch.body)
-        self._decoded[entry.base_offset] = self._current = batch
+        if (replaced := self._decoded.pop(batch.first, None)) is not None:
+            self._decoded_bytes -= replaced.weight
+        self._decoded_bytes += batch.weight
+        self._decoded[batch.first] = self._current = batch
         while len(self._decoded) > 1 and (
             len(self._decoded) > CACHED_BATCHES_MAX or self._decoded_bytes > CACHED_BYTES_MAX
         ):
-            self._decoded_bytes -= len(self._decoded.pop(next(iter(self._decoded))).body)
+            self._decoded_bytes -= self._decoded.pop(next(iter(self._decoded))).weight
 
     def _hot(self, offset: int) -> Entry | None:
         entries: Sequence[Entry] | None = self._log.cached_from_offset(offset, 1)

@@ -15,7 +15,7 @@ from cluster.model.features import FEATURES, PARITY_FEATURE
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
-from plait.wire.batch import BatchHeader, as_bytes, decompress_body, header_runs, read_headers
+from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
 from plait.wire.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
 from plait.wire.errors import BadRequest
 from plait.wire.queue_arguments import AMQP_PRIORITY, priority_level, scaled_priority_level
@@ -74,17 +74,27 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
     """
-    body = as_bytes(decompress_body(batch, header, max_decoded_bytes))
-    if not _names_option(body):
-        return []
-    if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
-        return None
     found: list[OptionRun] = []
-    cache: dict[bytes, tuple[Delivery, int, str]] = {}  # cache by encoded headers, which most records share
-    runs = header_runs(body, header.count)
-    if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
-        return None
-    for (first, headers), (stop, _) in pairwise((*runs, (header.count, b""))):
+    start = 0
+    for body, section in sections(batch, header, max_decoded_bytes):
+        runs = [(0, b"\0")]
+        if _names_option(as_bytes(body)):
+            if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
+                return None
+            runs = header_runs(body, section.count)
+        elif section is header:
+            return []
+        if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(each) for _, each in runs) > INLINE_HEADER_BYTES:
+            return None
+        _add_options(found, [(start + first, each) for first, each in runs], start + section.count)
+        start += section.count
+    return [] if found == [OptionRun(0, header.count - 1, NO_OPTIONS)] else found
+
+
+def _add_options(found: list[OptionRun], runs: list[tuple[int, bytes]], end: int) -> None:
+    """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
+    cache: dict[bytes, tuple[Delivery, int, str]] = {}  # by encoded headers, which most records share
+    for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:
             options = cache[headers] = _read(headers, first)
@@ -94,7 +104,6 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
             found[-1] = OptionRun(found[-1].first, stop - 1, *options)
         else:
             found.append(OptionRun(first, stop - 1, *options))
-    return found
 
 
 def _read(headers: bytes, index: int) -> tuple[Delivery, int, str]:

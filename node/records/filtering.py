@@ -6,7 +6,7 @@ matches, since no consumer could read it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
 from typing import TypeVar
 
@@ -15,10 +15,12 @@ from fastcrc import crc32
 
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.structures.ranges import Range, extend
-from plait.wire.batch import BatchHeader, as_bytes, checked_records, decompress_body, positions, read_header
+from plait.wire.batch import BatchHeader, as_bytes, checked_records, positions, read_header
 from plait.wire.errors import BatchInvalid
 from plait.wire.filters import Filter, Matcher
 from plait.wire.header import COVERED, HEADER_BYTES, LENGTH_END, START
+from plait.wire.records import Section, sections
+from plait.wire.sparse_batch import retain_records
 from replication.runtime.environment import Buffer, Tasks
 
 T = TypeVar("T")
@@ -61,6 +63,10 @@ class ScanPacer:
         found = decode_inline(work, records)
         return found if found is not None else await decode_in_thread(self._tasks, work)
 
+    async def offload(self, work: Callable[[int], T]) -> T:
+        """Like `decode`, for work that is known to be slow."""
+        return work(DECODED_BYTES_MAX) if self._tasks is None else await decode_in_thread(self._tasks, work)
+
     async def count_batch(self, size_bytes: int) -> None:
         """Add a decoded batch to the work done, and yield to the event loop if enough has accumulated."""
         self.decoded_bytes += size_bytes
@@ -76,33 +82,47 @@ class ScanPacer:
 
 async def find_matches(
     batch: Buffer, header: BatchHeader, matcher: Matcher, pacer: ScanPacer
-) -> tuple[list[RecordPosition], bytes]:
-    """Return the positions of a batch's matching records, and its decompressed body."""
+) -> tuple[list[RecordPosition], bytes | None]:
+    """Return the positions of a batch's matching records, and its decompressed body if it has one section."""
     found: list[RecordPosition] = []
+    if header.is_control:
+        return [], b""
     try:
-        if header.is_control:
-            return [], b""
-        body, may_match = await pacer.decode(partial(_decode, batch, header, matcher), header.count)
-        await pacer.count_batch(len(body))
-        if not may_match:
-            return [], body
-        for index, record in enumerate(checked_records(body, header)):
-            if matcher.matches(record):
-                found.append((index, record.offset))
-            if extra := len(record.packed_headers) // RECORD_HEADER_BYTES:
-                await pacer.count_records(extra)
-            if index % SLICE_RECORDS == SLICE_RECORDS - 1:
-                await pacer.count_records(SLICE_RECORDS)
-        await pacer.count_records(header.count % SLICE_RECORDS)
+        parts, (body, section, may_match) = await pacer.decode(
+            partial(_open, batch, header, matcher), header.count
+        )
+        first = 0
+        while True:
+            await pacer.count_batch(len(body))
+            for index, record in enumerate(checked_records(body, section), first) if may_match else ():
+                if matcher.matches(record):
+                    found.append((index, record.offset))
+                if extra := len(record.packed_headers) // RECORD_HEADER_BYTES:
+                    await pacer.count_records(extra)
+                if index % SLICE_RECORDS == SLICE_RECORDS - 1:
+                    await pacer.count_records(SLICE_RECORDS)
+            if may_match:
+                await pacer.count_records(section.count % SLICE_RECORDS)
+            first += section.count
+            if first >= header.count:
+                return found, body if section is header else None
+            body, section, may_match = await pacer.offload(lambda _: _decode(parts, matcher))
     except BatchInvalid:
         return [], b""
-    return found, body
 
 
-def _decode(batch: Buffer, header: BatchHeader, matcher: Matcher, max_bytes: int) -> tuple[bytes, bool]:
-    """Return a batch's decompressed body and whether any record may match. Raises BatchInvalid."""
-    body = as_bytes(decompress_body(batch, header, max_bytes))
-    return body, matcher.may_match(body)
+def _open(
+    batch: Buffer, header: BatchHeader, matcher: Matcher, max_bytes: int
+) -> tuple[Iterator[Section], tuple[bytes, BatchHeader, bool]]:
+    parts = sections(batch, header, max_bytes)
+    return parts, _decode(parts, matcher)
+
+
+def _decode(parts: Iterator[Section], matcher: Matcher) -> tuple[bytes, BatchHeader, bool]:
+    """Return the next section, and whether any of its records may match. Raises BatchInvalid."""
+    body, section = next(parts)
+    data = as_bytes(body)
+    return data, section, matcher.may_match(data)
 
 
 async def unmatched_ranges(batch: Buffer, matcher: Matcher, pacer: ScanPacer) -> list[Range]:
@@ -126,6 +146,8 @@ async def filter_batch(
         return None, header.last_offset + 1
     if len(selected) == header.count and len(batch) <= max_bytes:
         return batch, header.last_offset + 1
+    if body is None:  # a page at a time would decompress the batch again for each page
+        return await pacer.offload(lambda _: _compressed_matches(batch, header, [each for _, each in selected]))
     at = await pacer.decode(lambda _: positions(body), header.count)
     fitting = 0
     for index, _ in selected:
@@ -136,6 +158,18 @@ async def filter_batch(
     next_offset = selected[fitting][1] if fitting < len(selected) else header.last_offset + 1
     records = b"".join(body[at[index] : at[index + 1]] for index, _ in selected[:fitting])
     return _batch_of(header, records, fitting), next_offset
+
+
+def _compressed_matches(batch: Buffer, header: BatchHeader, offsets: list[int]) -> tuple[Buffer, int]:
+    """Return a compressed batch with as many of the records at `offsets` as fit, and the offset to resume at."""
+    next_offset = header.last_offset + 1
+    while True:
+        try:
+            return retain_records(batch, [(offset, offset) for offset in offsets]) or batch, next_offset
+        except BatchInvalid:  # too large, since `find_matches` could read it
+            if len(offsets) == 1:
+                raise
+            offsets, next_offset = offsets[: len(offsets) // 2], offsets[len(offsets) // 2]
 
 
 def _between(first: int, last: int, matches: Iterable[int]) -> list[Range]:

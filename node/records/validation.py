@@ -14,12 +14,22 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE
 from cluster.model.kafka_configs import max_message_bytes, timestamp_limits_ms
 from cluster.model.topic_settings import RECORD_BYTES_MAX, Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
-from plait.wire.batch import BatchHeader, BatchLimits, Record, check_records, checked_records, decompress_body
+from plait.wire.batch import (
+    HEADER_BYTES,
+    BatchHeader,
+    BatchLimits,
+    Record,
+    batch_records,
+    check_records,
+    checked_records,
+    sections,
+)
 from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY, TIMESTAMP_MS_MAX
+from plait.wire.compression import zstd_window_bytes
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from plait.wire.header import with_max_timestamp
 from replication.runtime.actor import Promise, rejected
@@ -37,8 +47,10 @@ INLINE_HEADERS_MAX = 5_000
 """Maximum headers in a batch validated on the event loop."""
 INLINE_LZ4_BYTES = 1 << 20
 """Maximum decompressed size of an lz4 batch validated on the event loop. A thread costs more than that."""
-DECOMPRESSED_BYTES = 16 << 20
-"""Maximum decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
+LEVEL_6_DECOMPRESSED_BYTES = 16 << 20
+"""Maximum decompressed size of a batch before PARITY_FEATURE, unless the node's `max_batch_bytes` is higher."""
+LEVEL_6_ZSTD_WINDOW_BYTES = 8 << 20
+"""The largest zstd window that nodes can read before PARITY_FEATURE."""
 
 
 def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) -> BatchLimits:
@@ -78,22 +90,29 @@ def check_batch(
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
     time rely on it. `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
     """
-    max_bytes = DECOMPRESSED_BYTES
-    if features >= ACCOUNTING_FEATURE:  # older nodes cannot read a larger batch
-        max_bytes = max(max_bytes, limits.max_batch_bytes)
+    max_bytes = DECODED_BYTES_MAX if features >= PARITY_FEATURE else _older_limit(batch, header, limits, features)
     max_headers = BATCH_HEADERS_MAX
     if max_decoded_bytes < DECODED_BYTES_MAX:  # on the event loop
         max_headers = INLINE_HEADERS_MAX
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
-    body = decompress_body(batch, header, max_bytes)
-    highest_ms = check_records(body, header, limits.max_record_bytes, max_headers)
-    if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
-        _check_timestamps(checked_records(body, header), timestamps)
+    highest_ms, first = -1, 0
+    for body, section in sections(batch, header, max_bytes):
+        highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
+        if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
+            _check_timestamps(checked_records(body, section), timestamps, first)
+        first += section.count
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
 
-def _check_timestamps(records: Iterable[Record], valid: range) -> None:
-    for index, record in enumerate(records):
+def _older_limit(batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int) -> int:
+    """Return the decompressed size that released nodes can read. Raises BatchInvalid for a window they cannot."""
+    if header.compression == "zstd" and zstd_window_bytes(batch[HEADER_BYTES:]) > LEVEL_6_ZSTD_WINDOW_BYTES:
+        raise BatchInvalid("zstd above level 19 needs feature level 7; nothing was stored: upgrade all nodes")
+    return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= ACCOUNTING_FEATURE else 0)
+
+
+def _check_timestamps(records: Iterable[Record], valid: range, first: int) -> None:
+    for index, record in enumerate(records, first):
         if record.timestamp_ms >= 0 and record.timestamp_ms not in valid:
             raise BatchInvalid(
                 f"record {index} has the timestamp {record.timestamp_ms}, and the topic accepts {valid.start} to "
@@ -208,7 +227,7 @@ def _fail(promise: Promise[Any], error: Exception) -> None:
 
 def check_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int = DECODED_BYTES_MAX) -> None:
     """Check that every record has a key, as compacted topics require. Raises BatchInvalid."""
-    for index, record in enumerate(checked_records(decompress_body(batch, header, max_decoded_bytes), header)):
+    for index, record in enumerate(batch_records(batch, header, max_decoded_bytes)):
         if record.key is None:
             raise BatchInvalid(
                 f"record {index} of the batch {NO_KEY}; nothing was stored: give every record a key"

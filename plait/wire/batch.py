@@ -30,6 +30,7 @@ from plait.wire.records import (
     Record,
     RecordRun,
     as_bytes,
+    batch_records,
     checked_records,
     decompress_body,
     header_runs,
@@ -39,6 +40,7 @@ from plait.wire.records import (
     read_headers,
     records_of,
     run_of,
+    sections,
 )
 
 __all__ = [
@@ -57,6 +59,7 @@ __all__ = [
     "as_bytes",
     "assign",
     "assigned",
+    "batch_records",
     "check_records",
     "checked_records",
     "checksum",
@@ -71,6 +74,7 @@ __all__ = [
     "read_headers",
     "records_of",
     "run_of",
+    "sections",
     "split",
     "validate",
 ]

@@ -15,10 +15,10 @@ RECORD_BYTES_MIN = 7
 """The shortest record: its length and six fields of one byte each."""
 BATCH_RECORDS_MAX = 1 << 20
 """Maximum records per batch."""
-RECORD_HEADERS_MAX = 1_024
-"""Maximum headers per published record."""
+RECORD_HEADERS_MAX = 16_384
+"""Maximum headers per published record, which bounds the time to decode one on the event loop."""
 BATCH_HEADERS_MAX = 1 << 20
-"""Maximum headers per published batch."""
+"""Maximum headers per published batch, or per section of a large one."""
 HEADER_OVERHEAD_BYTES = 4
 """What each header adds to the size of its record, in addition to its name and value."""
 
@@ -110,10 +110,13 @@ def check_records(
     header: BatchHeader,
     max_record_bytes: int = MAX_RECORD_BYTES,
     max_headers: int = BATCH_HEADERS_MAX,
+    first: int = 0,
 ) -> int:
     """Check that every record of a decompressed batch can be decoded and is within the limits.
 
-    Returns the highest timestamp. `max_headers` is for the whole batch. Raises BatchInvalid or RecordTooLarge.
+    For a section, `first` is the index of its first record. Returns the highest timestamp. `max_headers` is for
+    all records together. Raises BatchInvalid or RecordTooLarge.
+
     This runs for every published record, so it skips keys and values and creates no objects.
     """
     data = as_bytes(body)
@@ -123,7 +126,7 @@ def check_records(
     measured: dict[bytes, tuple[int, int]] = {}  # most records repeat the headers of another one
     at = headers = 0
     highest_ms = -1
-    for index in range(header.count):
+    for index in range(first, first + header.count):
         length, at = read_varint(data, at)
         end = at + length
         delta_ms, at = read_varint(data, at + 1)  # skips the unused attributes byte

@@ -1,31 +1,38 @@
 """Batch compression codecs: gzip, snappy, lz4 and zstd. Each library is imported on first use.
 
-Decompression stops at `max_bytes`, before allocating more memory. The libraries were chosen by measurement: isal
+Decompression yields bounded chunks, and stops at `max_bytes`. The libraries were chosen by measurement: isal
 is 12 times as fast as zlib, and cramjam is used only for snappy.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 
 from plait.wire import Buffer
 from plait.wire.errors import BatchInvalid
 
-ZSTD_WINDOW_BYTES_MAX = 8 << 20
-"""Maximum zstd window, the size that RFC 8878 (3.1.1.1.2) recommends all decoders support."""
+ZSTD_WINDOW_BYTES_MAX = 128 << 20
+"""Maximum zstd window, which level 22 uses. The decoder touches no more of it than it has decoded."""
+CHUNK_BYTES = 1 << 20
+"""Maximum size of a decompressed chunk of gzip or lz4 data."""
+SNAPPY_BLOCK_BYTES_MAX = 65 << 20
+"""Maximum decompressed size of a snappy block, which cannot be decoded in parts."""
 SNAPPY_BLOCK_BYTES = 32 << 10
 """Uncompressed size of a snappy block, as in Kafka's Java client."""
 
 FRAMES_MAX = 16
-"""Maximum gzip members or lz4 frames per batch. Limited because decoding each one copies the remaining input."""
+"""Maximum gzip members or lz4 frames per batch. Limited because each needs a new decoder."""
 SNAPPY_BLOCK_BYTES_MIN = 1 << 10
 """Assumed minimum average size of a snappy block, which bounds the number of blocks."""
 ZSTD_READ_BYTES = 256 << 10
-"""Read size for zstd streams of unknown length."""
+"""Read size for zstd streams."""
+ZSTD_WHOLE_BYTES_MAX = 16 << 20
+"""Maximum declared size of zstd data that is decoded in one call, which is faster and needs no window."""
 
 _XERIAL = b"\x82SNAPPY\0"
 _XERIAL_HEAD = _XERIAL + struct.pack(">ii", 1, 1)
+_GZIP_FRAMING = 31
 _SIZE = struct.Struct(">i")
 
 
@@ -34,9 +41,35 @@ def compress(codec: str, data: bytes) -> bytes:
     return _COMPRESS[codec](data)
 
 
+def compress_chunks(codec: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Like `compress`, for data that is too large to hold. Joined, the results are one frame."""
+    return _COMPRESS_CHUNKS[codec](chunks)
+
+
 def decompress(codec: str, data: Buffer, max_bytes: int) -> bytes:
     """Decompress data. Raises BatchInvalid if it is corrupt or expands beyond `max_bytes`."""
-    return _DECOMPRESS[codec](bytes(data), max_bytes)
+    return b"".join(decompress_chunks(codec, data, max_bytes))
+
+
+def decompress_chunks(codec: str, data: Buffer, max_bytes: int) -> Iterator[bytes]:
+    """Like `decompress`, but in bounded memory. The error may follow some chunks."""
+    remaining = max_bytes
+    for chunk in _DECOMPRESS[codec](bytes(data), max_bytes):
+        remaining -= len(chunk)
+        if remaining < 0:
+            raise _too_large(max_bytes)
+        yield chunk
+
+
+def zstd_window_bytes(data: Buffer) -> int:
+    """Return the window that zstd data needs, or 0 if it declares its size or is damaged."""
+    import zstandard
+
+    try:
+        frame = zstandard.get_frame_parameters(bytes(data[:18]))  # the longest frame header
+    except zstandard.ZstdError:
+        return 0
+    return frame.window_size if frame.content_size == zstandard.CONTENTSIZE_UNKNOWN else 0
 
 
 def _too_large(max_bytes: int) -> BatchInvalid:
@@ -53,78 +86,81 @@ def _identity(data: bytes) -> bytes:
     return data
 
 
-def _check_size(data: bytes, max_bytes: int) -> bytes:
-    if len(data) > max_bytes:
-        raise _too_large(max_bytes)
-    return data
-
-
 def _gzip(data: bytes) -> bytes:
     from isal import igzip
 
     return igzip.compress(data, compresslevel=1, mtime=0)
 
 
-def _gunzip(data: bytes, max_bytes: int) -> bytes:
+def _gzip_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     from isal import isal_zlib
 
-    out = []
-    remaining = max_bytes + 1
+    stream = isal_zlib.compressobj(1, wbits=_GZIP_FRAMING)
+    yield from map(stream.compress, chunks)
+    yield stream.flush()
+
+
+def _gunzip(data: bytes, max_bytes: int) -> Iterator[bytes]:
+    from isal import igzip_lib
+
     for _ in range(FRAMES_MAX):
-        stream = isal_zlib.decompressobj(31)  # 31: gzip framing
-        try:
-            out.append(stream.decompress(data, remaining))
-        except isal_zlib.error as error:  # type: ignore[misc]  # not an exception in isal's stubs
-            raise _damaged("gzip", error) from None
-        remaining -= len(out[-1])
-        if remaining <= 0:
-            raise _too_large(max_bytes)
-        if not stream.eof:
-            raise _damaged("gzip", "it ends too early")
+        stream = igzip_lib.IgzipDecompressor(igzip_lib.DECOMP_GZIP)
+        while not stream.eof:
+            try:
+                chunk = stream.decompress(data, min(max_bytes + 1, CHUNK_BYTES))
+            except igzip_lib.IsalError as error:  # type: ignore[misc]  # not an exception in isal's stubs
+                raise _damaged("gzip", error) from None
+            if not chunk and not stream.eof:
+                raise _damaged("gzip", "it ends too early")
+            yield chunk
+            data = b""
         data = stream.unused_data
         if not data:
-            return b"".join(out)
+            return
     raise _damaged("gzip", f"it has over {FRAMES_MAX} members")
 
 
 def _snap(data: bytes) -> bytes:
+    return b"".join(_snap_chunks([data]))
+
+
+def _snap_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     from cramjam import snappy
 
-    out = [_XERIAL_HEAD]
-    for at in range(0, len(data), SNAPPY_BLOCK_BYTES):
-        block = bytes(snappy.compress_raw(data[at : at + SNAPPY_BLOCK_BYTES]))
-        out += (_SIZE.pack(len(block)), block)
-    return b"".join(out)
+    yield _XERIAL_HEAD
+    for data in chunks:
+        for at in range(0, len(data), SNAPPY_BLOCK_BYTES):
+            block = bytes(snappy.compress_raw(data[at : at + SNAPPY_BLOCK_BYTES]))
+            yield _SIZE.pack(len(block)) + block
 
 
-def _unsnap(data: bytes, max_bytes: int) -> bytes:
+def _unsnap(data: bytes, max_bytes: int) -> Iterator[bytes]:
+    block_bytes_max = min(max_bytes, SNAPPY_BLOCK_BYTES_MAX)
     if not data.startswith(_XERIAL):
-        return _unsnap_block(data, max_bytes, max_bytes)
-    out: list[bytes] = []
-    remaining = max_bytes
+        yield _unsnap_block(data, block_bytes_max)
+        return
     at = len(_XERIAL_HEAD)
-    blocks_max = max_bytes // SNAPPY_BLOCK_BYTES_MIN + FRAMES_MAX
-    while at != len(data):
+    blocks_max = block_bytes_max // SNAPPY_BLOCK_BYTES_MIN + FRAMES_MAX
+    for _ in range(blocks_max):
+        if at == len(data):
+            break
         if at + _SIZE.size > len(data):
             raise _damaged("snappy", "it ends too early")
-        if len(out) == blocks_max:
-            raise _damaged("snappy", f"it has over {blocks_max} blocks")
         (size,) = _SIZE.unpack_from(data, at)
         at += _SIZE.size
         if not 0 < size <= len(data) - at:
             raise _damaged("snappy", f"a block of {size} bytes")
-        block = _unsnap_block(data[at : at + size], remaining, max_bytes)
-        remaining -= len(block)
-        out.append(block)
+        yield _unsnap_block(data[at : at + size], block_bytes_max)
         at += size
-    return b"".join(out)
+    if at != len(data):
+        raise _damaged("snappy", f"it has over {blocks_max} blocks")
 
 
-def _unsnap_block(data: bytes, remaining: int, max_bytes: int) -> bytes:
+def _unsnap_block(data: bytes, max_bytes: int) -> bytes:
     import cramjam
 
     try:
-        if cramjam.snappy.decompress_raw_len(data) > remaining:
+        if cramjam.snappy.decompress_raw_len(data) > max_bytes:
             raise _too_large(max_bytes)
         return bytes(cramjam.snappy.decompress_raw(data))
     except cramjam.DecompressionError as error:
@@ -137,25 +173,32 @@ def _lz4(data: bytes) -> bytes:
     return bytes(lz4.frame.compress(data, block_size=lz4.frame.BLOCKSIZE_MAX64KB, block_linked=False))
 
 
-def _unlz4(data: bytes, max_bytes: int) -> bytes:
+def _lz4_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     import lz4.frame
 
-    out = []
-    remaining = max_bytes + 1
+    stream = lz4.frame.LZ4FrameCompressor(block_size=lz4.frame.BLOCKSIZE_MAX64KB, block_linked=False)
+    yield stream.begin()
+    yield from map(stream.compress, chunks)
+    yield stream.flush()
+
+
+def _unlz4(data: bytes, max_bytes: int) -> Iterator[bytes]:
+    import lz4.frame
+
+    rest = memoryview(data)
     for _ in range(FRAMES_MAX):
-        stream = lz4.frame.LZ4FrameDecompressor()
-        try:
-            out.append(stream.decompress(data, remaining))
-        except RuntimeError as error:
-            raise _damaged("lz4", error) from None
-        remaining -= len(out[-1])
-        if remaining <= 0:
-            raise _too_large(max_bytes)
-        if not stream.eof:
-            raise _damaged("lz4", "it ends too early")
-        data = stream.unused_data or b""
-        if not data:
-            return b"".join(out)
+        context, has_ended = lz4.frame.create_decompression_context(), False
+        while not has_ended:
+            try:
+                chunk, used, has_ended = lz4.frame.decompress_chunk(context, rest, min(max_bytes + 1, CHUNK_BYTES))
+            except RuntimeError as error:
+                raise _damaged("lz4", error) from None
+            if not (chunk or used or has_ended):
+                raise _damaged("lz4", "it ends too early")
+            yield chunk
+            rest = rest[used:]
+        if not rest:
+            return
     raise _damaged("lz4", f"it has over {FRAMES_MAX} frames")
 
 
@@ -165,28 +208,31 @@ def _zstd(data: bytes) -> bytes:
     return zstandard.ZstdCompressor(level=3).compress(data)
 
 
-def _unzstd(data: bytes, max_bytes: int) -> bytes:
+def _zstd_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    import zstandard
+
+    stream = zstandard.ZstdCompressor(level=3).compressobj()
+    yield from map(stream.compress, chunks)
+    yield stream.flush()
+
+
+def _unzstd(data: bytes, max_bytes: int) -> Iterator[bytes]:
     import zstandard
 
     decompressor = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_BYTES_MAX)
-    out = []
-    remaining = max_bytes + 1
     try:
         size = zstandard.frame_content_size(data)
         if size > max_bytes:
             raise _too_large(max_bytes)
-        if size >= 0:
-            return decompressor.decompress(data, allow_extra_data=False)
+        if 0 <= size <= ZSTD_WHOLE_BYTES_MAX:
+            yield decompressor.decompress(data, allow_extra_data=False)
+            return
         # A truncated stream ends silently here. Decoding the records detects the truncation.
         with decompressor.stream_reader(data) as stream:
-            while chunk := stream.read(min(remaining, ZSTD_READ_BYTES)):
-                out.append(chunk)
-                remaining -= len(chunk)
-                if remaining <= 0:
-                    raise _too_large(max_bytes)
+            while chunk := stream.read(min(max_bytes + 1, ZSTD_READ_BYTES)):
+                yield chunk
     except zstandard.ZstdError as error:
         raise _damaged("zstd", error) from None
-    return b"".join(out)
 
 
 _COMPRESS: dict[str, Callable[[bytes], bytes]] = {
@@ -196,8 +242,15 @@ _COMPRESS: dict[str, Callable[[bytes], bytes]] = {
     "lz4": _lz4,
     "zstd": _zstd,
 }
-_DECOMPRESS: dict[str, Callable[[bytes, int], bytes]] = {
-    "none": _check_size,
+_COMPRESS_CHUNKS: dict[str, Callable[[Iterable[bytes]], Iterator[bytes]]] = {
+    "none": iter,
+    "gzip": _gzip_chunks,
+    "snappy": _snap_chunks,
+    "lz4": _lz4_chunks,
+    "zstd": _zstd_chunks,
+}
+_DECOMPRESS: dict[str, Callable[[bytes, int], Iterable[bytes]]] = {
+    "none": lambda data, _: [data],
     "gzip": _gunzip,
     "snappy": _unsnap,
     "lz4": _unlz4,

@@ -2,7 +2,8 @@
 
 A record consists of length, attributes, timestamp delta, offset delta, key, value and headers. Numbers are
 varints, and a null key or value has length -1 (Kafka protocol guide, "Record"). A *run* is a slice of consecutive
-encoded records, which a queue delivers without decoding.
+encoded records, which a queue delivers without decoding. A batch that is too large to decompress at once is read
+in *sections* of whole records.
 
 Keys and values are copied to `bytes`. Copying 100 bytes takes 58 ns, against 79 ns for a memoryview, which is also
 slower to use. Copying 1 MiB takes 23 us, which is small compared with the socket transfer.
@@ -11,17 +12,24 @@ slower to use. Copying 1 MiB takes 23 us, which is small compared with the socke
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import repeat
 
 from plait.wire import Buffer
-from plait.wire.compression import decompress
+from plait.wire.compression import decompress, decompress_chunks
 from plait.wire.errors import BatchInvalid
 from plait.wire.header import HEADER_BYTES, BatchHeader, checksum, read_header, split
-from plait.wire.varint import read_unsigned, read_varint
+from plait.wire.varint import VARINT_BYTES_MAX, read_unsigned, read_varint
 
-DECOMPRESSED_BYTES_MAX = 65 << 20
-"""Decompressed size limit for reading stored batches. Exceeds what a broker accepts with any settings."""
+DECOMPRESSED_BYTES_MAX = 1 << 30
+"""Maximum decompressed size of a batch, which bounds the time to read it."""
+SECTION_BYTES = 16 << 20
+"""The decompressed size above which a batch is read in sections."""
+ENCODED_RECORD_BYTES_MAX = 65 << 20
+"""Maximum size of a record in a compressed batch. Exceeds what a broker accepts with any settings."""
+
+Section = tuple[Buffer, BatchHeader]
+"""Some consecutive decompressed records, and the batch's header with their count."""
 
 
 class Record:
@@ -98,7 +106,57 @@ def iterate(buffer: Buffer, max_bytes: int = DECOMPRESSED_BYTES_MAX, *, verify: 
         if verify and checksum(batch) != header.crc:
             raise BatchInvalid(f"the batch at offset {header.base_offset} is damaged: its CRC-32C is wrong")
         if not header.is_control:
-            yield from records_of(decompress_body(batch, header, max_bytes), header)
+            for body, section in sections(batch, header, max_bytes):
+                yield from records_of(body, section)
+
+
+def sections(batch: Buffer, header: BatchHeader, max_bytes: int = DECOMPRESSED_BYTES_MAX) -> Iterator[Section]:
+    """Decompress a batch in parts of about SECTION_BYTES. Each has a header with its own record count.
+
+    Most batches have one section, which has `header` itself. Raises BatchInvalid, also beyond `max_bytes`.
+    """
+    if header.compression == "none":
+        yield decompress_body(batch, header), header
+        return
+    chunks: list[bytes] = []
+    size, wanted, left = 0, SECTION_BYTES, header.count
+    for chunk in decompress_chunks(
+        header.compression, memoryview(batch)[HEADER_BYTES : header.size_bytes], max_bytes
+    ):
+        if size > wanted:
+            data = b"".join(chunks)
+            chunks.clear()
+            count, end, next_end = _whole_records(data, left)
+            chunks.append(data[end:])
+            size, wanted, left, data = size - end, max(SECTION_BYTES, next_end - end), left - count, data[:end]
+            if count:
+                yield data, replace(header, count=count)
+        chunks.append(chunk)
+        size += len(chunk)
+    data = b"".join(chunks)
+    chunks.clear()
+    yield data, header if left == header.count else replace(header, count=left)
+
+
+def _whole_records(data: bytes, count_max: int) -> tuple[int, int, int]:
+    """Count the records that are followed by more bytes. Return that, their end, and the end of the next one."""
+    at = 0
+    for count in range(count_max):
+        if at + VARINT_BYTES_MAX > len(data):
+            return count, at, at
+        length, start = read_varint(data, at)
+        if not 0 < length <= ENCODED_RECORD_BYTES_MAX:
+            raise _damaged(at, f"a record has {length} bytes, and the limit is {ENCODED_RECORD_BYTES_MAX}")
+        if start + length >= len(data):
+            return count, at, start + length
+        at = start + length
+    raise _damaged(at, "bytes follow the last record")
+
+
+def batch_records(batch: Buffer, header: BatchHeader, max_bytes: int = DECOMPRESSED_BYTES_MAX) -> Iterator[Record]:
+    """Like `checked_records`, for a batch as it is stored."""
+    for body, section in sections(batch, header, max_bytes):
+        yield from checked_records(body, section)
 
 
 def records_of(body: Buffer, header: BatchHeader) -> Iterator[Record]:
@@ -290,7 +348,10 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
 
 
 def decompress_body(buffer: Buffer, header: BatchHeader, max_bytes: int = DECOMPRESSED_BYTES_MAX) -> memoryview:
-    """Return a batch's encoded records, decompressing up to `max_bytes` if needed. Raises BatchInvalid."""
+    """Return a batch's encoded records, decompressing up to `max_bytes` if needed. Raises BatchInvalid.
+
+    Use `sections` for a compressed batch of unknown size.
+    """
     body = memoryview(buffer)[HEADER_BYTES : header.size_bytes]
     if header.compression == "none":
         return body

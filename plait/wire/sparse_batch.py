@@ -7,15 +7,16 @@ range with a lower record count.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import chain
 
 from fastcrc import crc32
 
 from plait.wire import Buffer
-from plait.wire.compression import compress
+from plait.wire.compression import compress, compress_chunks
 from plait.wire.errors import BatchInvalid
 from plait.wire.header import COVERED, HEADER_BYTES, LENGTH_END, START, BatchHeader, read_header
-from plait.wire.records import DECOMPRESSED_BYTES_MAX, decompress_body, positions
+from plait.wire.records import DECOMPRESSED_BYTES_MAX, ENCODED_RECORD_BYTES_MAX, as_bytes, positions, sections
 from plait.wire.varint import read_varint
 
 
@@ -33,7 +34,7 @@ def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> S
         raise BatchInvalid(f"the batch says that it has {header.count} records, and has {len(starts) - 1}")
     if not has_gaps(header):
         return range(header.count)
-    data = bytes(body)
+    data = as_bytes(body)
     deltas = []
     for start in starts[:-1]:
         _, at = read_varint(data, start)
@@ -49,28 +50,50 @@ def retain_records(
     """Rewrite a batch with only the records in `kept`, or return None if no record would be removed.
 
     `kept` holds sorted, disjoint, inclusive offset ranges. The result may have no records. `max_bytes` limits
-    decompression. Raises BatchInvalid.
+    decompression. Raises BatchInvalid, also if the result would be larger than any published batch.
     """
     header = read_header(buffer)
     if header.is_control:
         return None
-    body = decompress_body(buffer, header, max_bytes)
+    count = 0
+
+    def retained() -> Iterator[bytes]:
+        nonlocal count
+        for body, section in parts:
+            records, data = _retain(body, section, kept)
+            count += records
+            yield data
+
+    parts = sections(buffer, header, max_bytes)
+    body, section = next(parts)
+    if section is header:
+        count, data = _retain(body, header, kept)
+        return None if count == header.count else _with_header(header, compress(header.compression, data), count)
+    parts = chain([(body, section)], parts)
+    compressed = bytearray()
+    for chunk in compress_chunks(header.compression, retained()):
+        compressed += chunk
+        if len(compressed) > ENCODED_RECORD_BYTES_MAX:  # the producer compressed far better
+            raise BatchInvalid(f"rewritten, the batch at offset {header.base_offset} would be too large")
+    return None if count == header.count else _with_header(header, bytes(compressed), count)
+
+
+def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) -> tuple[int, bytes]:
+    """Return the number and the bytes of a section's records in `kept`."""
     starts = positions(body)
     deltas = offset_deltas(body, header, starts)
     chunks: list[memoryview] = []
     count = 0
     base = header.base_offset
-    for at in range(bisect_left(kept, base, key=_last), len(kept)):
+    for at in range(bisect_left(kept, base + deltas[0], key=_last), len(kept)) if deltas else ():
         first, last = kept[at]
-        if first > header.last_offset:
+        if first > base + deltas[-1]:
             break
         low, high = bisect_left(deltas, first - base), bisect_right(deltas, last - base)
         if low < high:
-            chunks.append(body[starts[low] : starts[high]])
+            chunks.append(memoryview(body)[starts[low] : starts[high]])
             count += high - low
-    if count == header.count:
-        return None
-    return _with_header(header, compress(header.compression, b"".join(chunks)), count)
+    return count, b"".join(chunks)
 
 
 def _with_header(header: BatchHeader, records: bytes, count: int) -> bytes:

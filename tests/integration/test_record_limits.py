@@ -12,7 +12,7 @@ import plait
 from cluster.model.features import ACCOUNTING_FEATURE
 from cluster.model.topic_settings import RECORD_BYTES_MAX
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
-from node.records.validation import DECOMPRESSED_BYTES, INLINE_HEADERS_MAX, check_batch
+from node.records.validation import INLINE_HEADERS_MAX, LEVEL_6_DECOMPRESSED_BYTES, check_batch
 from plait.bench.harness.broker_process import BrokerProcess
 from plait.client.accumulator import Compression
 from plait.wire.batch import (
@@ -57,8 +57,7 @@ async def test_compression_bypasses_no_limit(tmp_path: Path, kind: str, codec: s
         for batch, error, reason in [
             (batch_of(bytes(MAX_RECORD_BYTES + 1), compression=codec), RecordTooLarge, "the record has"),
             (transactional(in_transaction.build()), RecordTooLarge, "the record has"),
-            (with_headers(RECORD_HEADERS_MAX + 1, codec), BatchInvalid, "1025 headers"),
-            (batch_of(*[bytes(MAX_RECORD_BYTES)] * 17, compression=codec), BatchInvalid, str(DECOMPRESSED_BYTES)),
+            (with_headers(RECORD_HEADERS_MAX + 1, codec), BatchInvalid, "16385 headers"),
         ]:
             with pytest.raises(error, match=reason):
                 await node.broker.publisher.publish("target", 0, batch, "c").wait()
@@ -71,7 +70,7 @@ async def test_compression_bypasses_no_limit(tmp_path: Path, kind: str, codec: s
 
 @pytest.mark.parametrize("codec", COMPRESSED)
 async def test_large_compressed_record_reaches_every_reader(address: str, codec: Compression) -> None:
-    value = bytes(DECOMPRESSED_BYTES + 1)
+    value = bytes(LEVEL_6_DECOMPRESSED_BYTES + 1)
     async with plait.connect(address, namespace=codec) as client:
         topic, queue = await client.topic("files", cleanup="compact"), await client.queue("jobs")
         for target in (topic, queue):
@@ -112,7 +111,7 @@ async def test_record_with_too_many_headers_does_not_fail_its_batch(address: str
         topic = await client.topic("headers")
         async with topic.producer() as producer:
             await producer.send(b"before")
-            with pytest.raises(BatchInvalid, match="1025 headers"):
+            with pytest.raises(BatchInvalid, match="16385 headers"):
                 await producer.send(b"", headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))
             await producer.send(b"after")
         assert [message.value async for message in topic.read(to_end=True)] == [b"before", b"after"]
@@ -120,7 +119,7 @@ async def test_record_with_too_many_headers_does_not_fail_its_batch(address: str
 
 async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> None:
     builder = BatchBuilder(1_000, "zstd")
-    builder.append(bytes(DECOMPRESSED_BYTES), headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))
+    builder.append(bytes(LEVEL_6_DECOMPRESSED_BYTES), headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))
     (tmp_path / "data").mkdir()
     async with running_node(tmp_path / "data") as node:
         await node.broker.admin.create("topic", "old", {"retention_ms": None}).wait()
@@ -138,7 +137,7 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
 
 
 def test_batch_that_older_nodes_cannot_read_is_refused_during_an_upgrade() -> None:
-    batch = batch_of(bytes(DECOMPRESSED_BYTES), compression="zstd")
+    batch = batch_of(bytes(LEVEL_6_DECOMPRESSED_BYTES), compression="zstd")
     limits = BatchLimits(RECORD_BYTES_MAX, RECORD_BYTES_MAX)
     with pytest.raises(BatchInvalid, match="decompressed"):
         check_batch(batch, read_header(batch), limits, ACCOUNTING_FEATURE - 1, DECODED_BYTES_MAX)

@@ -196,8 +196,8 @@ def test_empty_headers_count_towards_the_record_size():
 
 def test_the_header_count_is_checked_before_headers_are_decoded():
     count = RECORD_HEADERS_MAX + 1
-    with pytest.raises(BatchInvalid, match=f"{count} headers"):
-        check(with_records(record(*SOUND[:-1], varint(count), b"\xff\xff" * count)))
+    with pytest.raises(BatchInvalid, match=f"{count} headers, the limit"):
+        check(with_records(record(*SOUND[:-1], varint(count), b"\xff\xff")))
 
 
 def test_headers_are_limited_per_batch():
