@@ -36,6 +36,10 @@ IN_FLIGHT_BYTES_MIN = 65_536
 """Minimum `partition_in_flight_bytes`."""
 IN_FLIGHT_PUBLISHES_MAX = 65_536
 """Maximum `partition_in_flight_publishes`."""
+TRANSACTION_TIMEOUT_MS_DEFAULT = 86_400_000
+"""Default `max_transaction_timeout_ms`. Flink asks for an hour by default, and is often given more."""
+TRANSACTION_TIMEOUT_MS_MAX = (1 << 31) - 1
+"""The longest timeout that the protocols can carry."""
 
 Value = int | None
 """A setting's value. None means unlimited."""
@@ -116,6 +120,13 @@ class ClusterSettings:
         IN_FLIGHT_PUBLISHES_MAX,
         "publishes",
         "Maximum uncommitted publishes per partition",
+    )
+    max_transaction_timeout_ms: int = _number(
+        TRANSACTION_TIMEOUT_MS_DEFAULT,
+        1_000,
+        TRANSACTION_TIMEOUT_MS_MAX,
+        "milliseconds",
+        "Longest timeout that a transaction may ask for; an open transaction can delay readers for that long",
     )
     max_backlog_records: int | None = _limit("records", "Maximum backlog per queue partition, in records")
     max_backlog_bytes: int | None = _limit("bytes", "Maximum backlog per queue partition, in bytes")

@@ -283,6 +283,11 @@ def feature_of(command: Command) -> int:
 def _feature_of_kind(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
+    if isinstance(command, ChangeClusterSettings) and "max_transaction_timeout_ms" in (
+        *command.values,
+        *command.reset,
+    ):
+        return PARITY_FEATURE
     if isinstance(command, MoveStrings):
         return PARITY_FEATURE
     if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):

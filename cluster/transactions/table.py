@@ -46,8 +46,6 @@ from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, unpack_rows
 
 TRANSACTION_MS_MIN = 1_000
-TRANSACTION_MS_MAX = 900_000
-"""Maximum transaction timeout, which bounds how long a transaction can block a topic's readers."""
 TRANSACTION_GROUPS_MAX = 1_000
 """Maximum partitions in which one transaction may publish, acknowledge or commit offsets."""
 TRANSACTION_IDS_MAX = 100_000

@@ -135,6 +135,7 @@ _COMMON: _Codes = {
     errors.BadRequest: Code.INVALID_REQUEST,
     errors.BatchInvalid: Code.INVALID_RECORD,
     errors.InUse: Code.INVALID_REQUEST,
+    errors.LimitReached: Code.INVALID_REQUEST,
     errors.NameInvalid: Code.INVALID_TOPIC_EXCEPTION,
     errors.NotFound: Code.UNKNOWN_TOPIC_OR_PARTITION,
     errors.OffsetOutOfRange: Code.OFFSET_OUT_OF_RANGE,

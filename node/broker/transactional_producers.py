@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
@@ -22,18 +23,17 @@ from cluster.transactions.commands import (
     encode_transaction_command,
 )
 from cluster.transactions.serials import epoch_of
-from cluster.transactions.table import STATES, TRANSACTION_MS_MAX, ProducerEpoch, Transaction
+from cluster.transactions.table import STATES, ProducerEpoch, Transaction
 from node.broker.resolver import NameResolver
 from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.metadata.service import Metadata
-from node.records.entries import Command
 from node.replicas import Replicas
 from node.rpc.base import Rpc, no_replica_error
-from node.rpc.transactions import OpenOffsetsRpc, TransactionalCommandRpc
-from plait.wire.errors import NotLeader, SettingInvalid
+from node.rpc.transactions import OpenOffsetsRpc
+from plait.wire.errors import NotLeader
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,10 +90,7 @@ class TransactionalProducers:
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
         """Fence the id's previous producer and return a new epoch. `held` is (-1, -1) for a new producer."""
         check_transaction_name(name)
-        if not 0 < timeout_ms <= TRANSACTION_MS_MAX:
-            raise SettingInvalid(
-                f"the transaction timeout must be from 1 to {TRANSACTION_MS_MAX:,} ms, not {timeout_ms:,}"
-            )
+        self._transactions.check_timeout(timeout_ms, 1)
         coordinator = self._coordinator(name)
         producer_id, _ = await self._metadata.new_producer()
         command = InitProducer(name, producer_id, timeout_ms, *held, user, coordinator.wall_ms())
@@ -102,11 +99,7 @@ class TransactionalProducers:
     async def add_partitions(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
         """Let the producer publish to (name, partition) pairs, beginning a transaction if none is ongoing."""
         groups = [self._resolver.raft_group(name, number, "") for name, number in partitions]
-
-        def begin(serial: int, until_ms: int) -> Rpc[Any]:
-            return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, key.producer_id, serial, until_ms])
-
-        await self._extend(key, groups, begin)
+        await self._extend(key, groups, partial(self._transactions.begin_request, key.producer_id))
 
     async def add_group(self, key: TransactionKey, group: str) -> None:
         """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
@@ -153,9 +146,9 @@ class TransactionalProducers:
             raise no_replica_error(group)
         producers, transactions = partition.state.producers, partition.state.transactions.open
         first_offsets = {
-            (producer_id, epoch_of(each.epoch)): each.records[0][0]
+            (producer_id, epoch_of(each.epoch)): first
             for producer_id, each in transactions.items()
-            if each.records
+            if (first := each.records.first) is not None
         }
         return [
             PartitionProducer(

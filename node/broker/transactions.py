@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from msgspec import convert
 
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, PARITY_FEATURE, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
-from cluster.transactions.table import FENCED, TRANSACTION_MS_MAX, TRANSACTION_MS_MIN, Decision, ProducerEpoch
+from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import TransactionInfo
@@ -119,14 +120,23 @@ class BrokerTransactions:
         """Describe the latest transaction with this id. Rejects with NotFound."""
         return spawn_request(self._tasks, "transaction", self._describe(name))
 
+    def check_timeout(self, timeout_ms: int, lowest_ms: int) -> None:
+        highest_ms = self._metadata.catalogue.shared_settings.values.max_transaction_timeout_ms
+        if not lowest_ms <= timeout_ms <= highest_ms:
+            raise SettingInvalid(
+                f"the transaction timeout must be from {lowest_ms:,} to {highest_ms:,} ms, not {timeout_ms:,}; "
+                "the cluster setting max_transaction_timeout_ms is the upper limit"
+            )
+
+    def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
+        """Build the request that opens a transaction in a partition."""
+        parity = [True] if self._metadata.catalogue.features >= PARITY_FEATURE else []
+        return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, producer_id, serial, until_ms, *parity])
+
     async def _begin(self, name: str, timeout_ms: int, user: str) -> ProducerEpoch:
         check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         check_transaction_name(name)
-        if not TRANSACTION_MS_MIN <= timeout_ms <= TRANSACTION_MS_MAX:
-            raise SettingInvalid(
-                f"the transaction timeout must be from {TRANSACTION_MS_MIN:,} to {TRANSACTION_MS_MAX:,} "
-                f"ms, not {timeout_ms:,}"
-            )
+        self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id, _ = await self._metadata.new_producer()
         return await self._rpc.call(
             self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms, user)
@@ -139,11 +149,7 @@ class BrokerTransactions:
             if not 0 <= number < len(topic.groups):
                 raise NotFound(f"{name} has no partition {number}; nothing was done")
             groups.append(topic.groups[number])
-
-        def begin(until_ms: int) -> Rpc[Any]:
-            return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, key.producer_id, key.epoch, until_ms])
-
-        await self._join_and_open(key, groups, begin)
+        await self._join_and_open(key, groups, partial(self.begin_request, key.producer_id, key.epoch))
 
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]

@@ -162,7 +162,9 @@ class Command(IntEnum):
     """(subscription, number, target): unlock the records bound for a deleted target partition."""
 
     BEGIN_TRANSACTION = 45
-    """(producer id, epoch, until_ms): open a transaction, unless `until_ms` has passed."""
+    """(producer id, epoch, until_ms, has_parity): open a transaction, unless `until_ms` has passed. The last field
+    is optional, needs PARITY_FEATURE, and selects the higher limits.
+    """
     ACK_IN_TRANSACTION = 46
     """(producer id, epoch, subscription, items): acknowledge records if the transaction commits."""
     END_TRANSACTION = 47

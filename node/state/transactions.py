@@ -10,9 +10,9 @@ end is remembered until the same deadline, so that a delayed begin cannot reopen
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import Any
 
 from cluster.transactions.fences import Fences
@@ -23,29 +23,35 @@ from node.delivery.history import ABORTED, ACKED, DUPLICATE
 from node.delivery.subscription import Settled, SharedSubscription
 from node.state.dedup import DedupTable
 from node.structures.packed_ranges import PackedRanges
-from node.structures.ranges import Range, extend, normalize
-from plait.wire.errors import BadRequest, Overloaded, PlaitError, ProducerFenced, TransactionAborted
+from node.structures.ranges import normalize
+from plait.wire.errors import BadRequest, LimitReached, Overloaded, PlaitError, ProducerFenced, TransactionAborted
 from plait.wire.header import BatchHeader
-from replication.machine.interface import Steps, gather_steps
+from replication.machine.interface import STEP_ITEMS, Steps, gather_steps
+from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
-OPEN_MAX = 1_000
-"""Maximum open transactions per partition."""
-HELD_RECORDS_MAX = 1_000_000
-"""The total of uncommitted records at which a partition refuses new transactions. Also the limit for a single
-transaction.
-"""
-HELD_RANGES_MAX = 5_000
-"""The total of open transactions' ranges at which a partition refuses new transactions."""
-TRANSACTION_RANGES_MAX = 2_000
-"""Maximum separate ranges of one transaction in a partition. Ending the transaction touches each one."""
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """What one partition allows. Replicas check these when they apply a command, so a release's cannot change."""
+
+    open: int
+    ranges: int
+    """Separate offset ranges of one transaction. A topic needs up to 32 bytes for each."""
+    aborted_ranges: int
+    """In a topic, at 16 bytes each. New transactions are then refused until retention removes some."""
+    fences: int
+    """Ended transactions that are remembered in order to fence their delayed requests."""
+    held_records: int | None = None
+    """The uncommitted records of one transaction, and the total at which new ones are refused."""
+    held_ranges: int | None = None
+    """The total of open transactions' ranges at which new ones are refused."""
+
+
+LIMITS = Limits(open=10_000, ranges=10_000_000, aborted_ranges=10_000_000, fences=1_000_000)
+LEVEL_6_LIMITS = Limits(1_000, 2_000, 1_000_000, 200_000, held_records=1_000_000, held_ranges=5_000)
+"""For a transaction that began before PARITY_FEATURE."""
 UNLIMITED_BUDGET = 1 << 30
 """A budget large enough to end any transaction in one step."""
-ABORTED_MAX = 1_000_000
-"""Maximum aborted ranges, of 16 bytes each, in a topic partition. At the limit, new transactions are refused until
-retention removes some.
-"""
-FENCES_MAX = 200_000
-"""Maximum ended transactions remembered in order to fence their delayed requests."""
 RETRY_MS = 100
 """The retry delay suggested to a client that hits one of these limits."""
 
@@ -56,21 +62,27 @@ class OpenTransaction:
     """The serial."""
     opened_ms: int
     until_ms: int
-    records: list[Range] = field(default_factory=list)
-    """The normalized ranges of published records."""
-    delayed: list[tuple[int, int, int]] = field(default_factory=list)
+    has_parity: bool = False
+    """Whether it began at PARITY_FEATURE or later, which selects its limits and its snapshot format."""
+    records: PackedRanges = field(default_factory=PackedRanges)
+    """The offsets of published records."""
+    delayed: deque[tuple[int, int, int]] = field(default_factory=deque)
     """(first, last, delivery time) of records published with a delay."""
-    dedup_ids: list[tuple[str, int, int]] = field(default_factory=list)
+    dedup_ids: deque[tuple[str, int, int]] = field(default_factory=deque)
     """(deduplication id, offset, expiry) of published records. The ids take effect on commit."""
-    acked: dict[str, list[Range]] = field(default_factory=dict)
-    """The normalized ranges of acknowledged records, by subscription."""
+    acked: dict[str, PackedRanges] = field(default_factory=dict)
+    """The offsets of acknowledged records, by subscription."""
 
     published: int = 0
     """The number of published records."""
     attribute_runs: int = 0
-    """The number of published ranges with delivery attributes. Each counts toward TRANSACTION_RANGES_MAX."""
+    """The number of published ranges with delivery attributes. Each counts toward `Limits.ranges`."""
     committed: bool | None = None
     """True if committed, False if aborted, or None until the coordinator's decision arrives."""
+
+    @property
+    def limits(self) -> Limits:
+        return LIMITS if self.has_parity else LEVEL_6_LIMITS
 
     @property
     def range_count(self) -> int:
@@ -79,16 +91,57 @@ class OpenTransaction:
 
     def next_records(self) -> tuple[int, int, int]:
         """Return the next published offset range to commit or abort, as (first, last, delivery time)."""
-        (first, last), *_ = self.records
+        first, last = next(iter(self.records))
         low, high, deliver_at_ms = self.delayed[0] if self.delayed else (last + 1, last, 0)
         return (first, min(last, high), deliver_at_ms) if low <= first else (first, min(last, low - 1), 0)
 
     def forget_records(self, first: int, last: int) -> None:
         """Stop tracking the oldest published records, first..last, once they are committed or aborted."""
         self.published -= last - first + 1
-        _trim_first(self.records, last)
+        self.records.remove([(first, last)])
         if self.delayed and self.delayed[0][1] <= last:
-            del self.delayed[0]
+            self.delayed.popleft()
+
+    def snapshot(self, producer_id: int) -> Steps[list[Any]]:
+        """Capture the transaction as a row, and encode it in steps. Only a level-6 row is readable by releases."""
+        ranges: Callable[[PackedRanges], Any] = PackedRanges.snapshot if self.has_parity else list
+        rows: Callable[[list[Any]], Any] = pack_rows if self.has_parity else list
+        return gather_steps(
+            [
+                producer_id,
+                self.epoch,
+                self.opened_ms,
+                self.until_ms,
+                ranges(self.records),
+                rows(list(self.delayed)),
+                rows(list(self.dedup_ids)),
+                [[name, ranges(self.acked[name])] for name in sorted(self.acked)],
+                self.attribute_runs,
+                self.committed,
+            ]
+        )
+
+    @classmethod
+    def restored(cls, row: Sequence[Any], held: PackedRanges) -> Steps[OpenTransaction]:
+        """Rebuild a transaction from its row without the producer id, and add its records to `held`."""
+        epoch, opened_ms, until_ms, records, delayed, dedup_ids, acked, attribute_runs, committed = row
+        has_parity = isinstance(records, bytes)
+        ranges: Callable[[Any], PackedRanges] = PackedRanges.restored if has_parity else PackedRanges
+        found = cls(epoch, opened_ms, until_ms, has_parity, ranges(records))
+        found.acked = {name: ranges(each) for name, each in acked}
+        found.attribute_runs, found.committed = attribute_runs, committed
+        for number, (first, last) in enumerate(found.records):
+            found.published += last - first + 1
+            held.add(first, last)
+            if number % STEP_ITEMS == 0:
+                yield
+        for chunk in delayed:
+            found.delayed.extend(map(tuple, unpack_rows([chunk])))
+            yield
+        for chunk in dedup_ids:
+            found.dedup_ids.extend(map(tuple, unpack_rows([chunk])))
+            yield
+        return found
 
 
 class Transactions:
@@ -105,6 +158,8 @@ class Transactions:
         """Offsets of aborted records, which readers must skip. Always empty for a queue."""
         self.held = PackedRanges()
         """Offsets published by open transactions."""
+        self.held_records = 0
+        """The number of offsets in `held`."""
         self._fences = Fences()
         self._shared = shared
         self._dedup = dedup
@@ -115,18 +170,15 @@ class Transactions:
         return next_offset if first is None else first
 
     @property
-    def held_records(self) -> int:
-        """The number of records published by open transactions."""
-        return sum(each.published for each in self.open.values())
-
-    @property
     def is_used(self) -> bool:
         """Whether a transaction has ever ended here. The fence of the last one is never dropped."""
         return bool(self._fences)
 
     # Commands
 
-    def begin(self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int) -> PlaitError | None:
+    def begin(
+        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, has_parity: bool = False
+    ) -> PlaitError | None:
         """Open a transaction in this partition, idempotently. Return an error if it is refused."""
         existing = self.open.get(producer_id)
         if existing is not None and existing.epoch == epoch and existing.committed is None:
@@ -134,22 +186,29 @@ class Transactions:
         refused = self._fences.check_open(log_time_ms, producer_id, epoch, until_ms)
         if refused is not None:
             return refused
-        if (
-            existing is not None  # an earlier epoch is still ending
-            or len(self.open) >= OPEN_MAX
-            or self.held_records >= HELD_RECORDS_MAX
-            or sum(each.range_count for each in self.open.values()) >= HELD_RANGES_MAX
-            or len(self.aborted) >= ABORTED_MAX
-            or len(self._fences) >= FENCES_MAX
-        ):
+        if existing is not None:
             return Overloaded(
-                f"the partition is at a transaction limit: {len(self.open):,} open transactions, "
-                f"{self.held_records:,} uncommitted records, {len(self._fences):,} recently ended "
-                f"transactions, {len(self.aborted):,} aborted ranges; nothing was done; try again",
-                reason="transactions",
+                "the producer's previous transaction is still ending in this partition; try again",
+                reason="transaction",
                 retry_after_ms=RETRY_MS,
             )
-        self.open[producer_id] = OpenTransaction(epoch, log_time_ms, until_ms)
+        transaction = OpenTransaction(epoch, log_time_ms, until_ms, has_parity)
+        limits = transaction.limits
+        held_ranges = sum(each.range_count for each in self.open.values()) if limits.held_ranges else 0
+        for used, limit, what in (
+            (len(self.open), limits.open, "open transactions"),
+            (self.held_records, limits.held_records, "uncommitted records"),
+            (held_ranges, limits.held_ranges, "uncommitted offset ranges"),
+            (len(self.aborted), limits.aborted_ranges, "aborted offset ranges"),
+            (len(self._fences), limits.fences, "recently ended transactions"),
+        ):
+            if limit is not None and used >= limit:
+                return Overloaded(
+                    f"the partition has {used:,} {what}, and the limit is {limit:,}; nothing was done; try again",
+                    reason="transactions",
+                    retry_after_ms=RETRY_MS,
+                )
+        self.open[producer_id] = transaction
         return None
 
     def ack(
@@ -159,20 +218,17 @@ class Transactions:
         transaction = self._find(producer_id, epoch)
         if transaction is None:
             return _not_open(producer_id, epoch)
-        acked = transaction.acked.get(subscription, [])
-        wanted = normalize((*acked, *((first, last) for _, first, last in items)))
-        if transaction.range_count - len(acked) + len(wanted) > TRANSACTION_RANGES_MAX:
-            return BadRequest(
-                f"the transaction has {transaction.range_count:,} separate offset ranges in this partition, "
-                f"and the limit is {TRANSACTION_RANGES_MAX:,}; nothing was acknowledged: abort it, and commit "
-                "more often"
-            )
+        all_acked = transaction.acked.get(subscription, PackedRanges())
+        asked = normalize((first, last) for _, first, last in items)
+        acked = normalize(each for first, last in asked for each in all_acked.overlapping(first - 1, last + 1))
+        if transaction.range_count - len(acked) + len(normalize((*acked, *asked))) > transaction.limits.ranges:
+            return _too_large(transaction, "this partition", "nothing was acknowledged")
         shared = self._shared.get(subscription)
         if shared is None:
-            return Settled(0, normalize((first, last) for _, first, last in items))
+            return Settled(0, asked)
         locked, lost = transaction_locks.lock_acked(shared, items, acked)
-        if locked:
-            transaction.acked[subscription] = normalize((*acked, *locked))
+        for first, last in locked:
+            transaction.acked.setdefault(subscription, all_acked).add(first, last)
         return Settled(0 if lost else sum(last - first + 1 for _, first, last in items), lost)
 
     def end(
@@ -205,7 +261,7 @@ class Transactions:
     # Batches
 
     def check(self, name: str, header: BatchHeader, attribute_runs: int = 0) -> None:
-        """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or BadRequest."""
+        """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or LimitReached."""
         transaction = self._find(header.producer_id, header.producer_epoch)
         if transaction is None:
             if fences_epoch(self._newest_serial(header.producer_id), header.producer_epoch):
@@ -214,16 +270,11 @@ class Transactions:
                     "timed out or another producer took its id; the batch was not stored: create a new producer"
                 )
             raise _not_open(header.producer_id, header.producer_epoch)
-        if (
-            transaction.range_count + max(1, attribute_runs) > TRANSACTION_RANGES_MAX
-            or transaction.published >= HELD_RECORDS_MAX
+        limits = transaction.limits
+        if transaction.range_count + max(1, attribute_runs) > limits.ranges or (
+            limits.held_records is not None and transaction.published >= limits.held_records
         ):
-            raise BadRequest(
-                f"the transaction has {transaction.published:,} records in {transaction.range_count:,} offset "
-                f"ranges of {name}, and the batch adds {max(1, attribute_runs):,} more ranges; the limits are "
-                f"{HELD_RECORDS_MAX:,} records and {TRANSACTION_RANGES_MAX:,} ranges; the batch was not stored: "
-                "abort the transaction, and publish larger batches or commit more often"
-            )
+            raise _too_large(transaction, name, "the batch was not stored")
 
     def store(self, header: BatchHeader, attributes: Sequence[RecordAttributes]) -> None:
         """Track a stored transactional batch. `attributes` must use log offsets."""
@@ -234,10 +285,11 @@ class Transactions:
             for shared in self._caught_up(first):
                 shared.skip(first, last, ABORTED)
             return
-        extend(transaction.records, first, last)
+        transaction.records.add(first, last)
         transaction.published += header.count
         transaction.attribute_runs += len(attributes)
         self.held.add(first, last)
+        self.held_records += header.count
         for attrs in attributes:
             if attrs.deliver_at_ms:
                 transaction.delayed.append((attrs.first, attrs.last, attrs.deliver_at_ms))
@@ -284,13 +336,13 @@ class Transactions:
 
     def _deduplicate(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> int:
         """Check up to `budget` committed deduplication ids and drop duplicates. Return the unused budget."""
-        dedup_ids = transaction.dedup_ids[:budget] if transaction.committed else []
-        for name, offset, until_ms in dedup_ids:
+        while budget > 0 and transaction.committed and transaction.dedup_ids:
+            name, offset, until_ms = transaction.dedup_ids.popleft()
+            budget -= 1
             if self._dedup.record(name, offset, log_time_ms, until_ms) is not None:
                 for shared in self._shared.values():
                     transaction_locks.finish_locked(shared, offset, offset, DUPLICATE)
-        del transaction.dedup_ids[: len(dedup_ids)]
-        return budget - len(dedup_ids)
+        return budget
 
     def _release_published(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> int:
         """Make published records visible on commit, or discard them on abort. Return the remaining budget."""
@@ -300,6 +352,7 @@ class Transactions:
             budget -= sum(shared.cost(first, last) for shared in self._shared.values()) or 1
             transaction.forget_records(first, last)
             self.held.remove([(first, last)])
+            self.held_records -= last - first + 1
             if not transaction.committed:
                 self._mark_aborted(first, last)
             for shared in self._shared.values():
@@ -317,10 +370,10 @@ class Transactions:
             if not ranges or shared is None:
                 del transaction.acked[subscription]
                 continue
-            first, last = ranges[0]
+            first, last = next(iter(ranges))
             last = min(last, shared.chunk_end(first, budget) - 1)
             budget -= shared.cost(first, last)
-            _trim_first(ranges, last)
+            ranges.remove([(first, last)])
             if transaction.committed:
                 transaction_locks.finish_locked(shared, first, last, ACKED)
             else:
@@ -332,42 +385,17 @@ class Transactions:
         """Encode the state for a snapshot, yielding between chunks. The list is empty if there is none."""
         if not (self.open or self.aborted or self._fences):
             return gather_steps([])
-        rows = [
-            [
-                producer_id,
-                each.epoch,
-                each.opened_ms,
-                each.until_ms,
-                [list(piece) for piece in each.records],
-                [list(piece) for piece in each.delayed],
-                [list(name) for name in each.dedup_ids],
-                [[name, [list(piece) for piece in each.acked[name]]] for name in sorted(each.acked)],
-                each.attribute_runs,
-                each.committed,
-            ]
-            for producer_id, each in sorted(self.open.items())
-        ]
+        rows = gather_steps([each.snapshot(producer_id) for producer_id, each in sorted(self.open.items())])
         return gather_steps([rows, self.aborted.snapshot(), self._fences.snapshot()])
 
     def restore(self, snapshot: Sequence[Any]) -> Steps[None]:
         """Restore a snapshot, yielding between chunks so the event loop is not blocked."""
         rows, aborted, fences = snapshot or ([], b"", [])
-        self.open = {
-            producer_id: OpenTransaction(
-                epoch,
-                opened_ms,
-                until_ms,
-                [(first, last) for first, last in records],
-                [(first, last, when_ms) for first, last, when_ms in delayed],
-                [(name, offset, until) for name, offset, until in dedup_ids],
-                {name: [(first, last) for first, last in ranges] for name, ranges in acked},
-                sum(last - first + 1 for first, last in records),
-                *state,
-            )
-            for producer_id, epoch, opened_ms, until_ms, records, delayed, dedup_ids, acked, *state in rows
-        }
+        self.open, self.held = {}, PackedRanges()
+        for producer_id, *row in rows:
+            self.open[producer_id] = yield from OpenTransaction.restored(row, self.held)
+        self.held_records = sum(each.published for each in self.open.values())
         self.aborted = PackedRanges.restored(aborted)
-        self.held = PackedRanges(normalize(chain.from_iterable(each.records for each in self.open.values())))
         self._fences = yield from Fences.restored(fences)
         for shared in self._shared.values() if not self._is_queue else ():
             shared.uncommitted = (self.aborted, self.held)
@@ -381,10 +409,12 @@ def _not_open(producer_id: int, epoch: int) -> TransactionAborted:
     )
 
 
-def _trim_first(ranges: list[Range], until: int) -> None:
-    """Remove the offsets up to and including `until` from the first range."""
-    _, last = ranges[0]
-    if last <= until:
-        del ranges[0]
-    else:
-        ranges[0] = (until + 1, last)
+def _too_large(transaction: OpenTransaction, name: str, outcome: str) -> PlaitError:
+    limits = transaction.limits
+    records = "" if limits.held_records is None else f"{limits.held_records:,} records or "
+    return (LimitReached if transaction.has_parity else BadRequest)(
+        f"the transaction has {transaction.published:,} records in {transaction.range_count:,} separate offset "
+        f"ranges of {name}, and would exceed {records}{limits.ranges:,} ranges; {outcome}: abort the "
+        "transaction, and publish larger batches or commit more often",
+        reason="transaction_ranges",
+    )

@@ -309,7 +309,7 @@ class Client:
 
         `name` is the transactional id and should be stable across restarts. Beginning a transaction aborts any
         open one with the same name and fences its owner. The broker aborts the transaction after `timeout_s`
-        seconds (1 to 900).
+        seconds: from 1 to the cluster's `max_transaction_timeout_ms`, which is a day by default.
         """
         return Transaction(self._connection, self._leaders, name, timeout_s)
 

@@ -184,11 +184,11 @@ class RawProducer:
             self.held = {"producer_id": response.producer_id, "producer_epoch": response.producer_epoch}
         return response.error_code
 
-    def add(self, *partitions, version=3):
+    def add(self, *partitions, version=3, topic=None):
         body = {
             "transactional_id": self.name,
             **self.held,
-            "topics": [{"name": self.name, "partitions": partitions}],
+            "topics": [{"name": topic or self.name, "partitions": partitions}],
         }
         response = self.raw.call(
             ADD_PARTITIONS_TO_TXN, version, **{f"v3_and_below_{k}": v for k, v in body.items()}
@@ -211,7 +211,7 @@ class RawProducer:
 
 
 def test_requests_out_of_order_are_refused(raw, topic):
-    assert RawProducer(raw, topic, 900_001).init() == Code.INVALID_TRANSACTION_TIMEOUT
+    assert RawProducer(raw, topic, 86_400_001).init() == Code.INVALID_TRANSACTION_TIMEOUT
     assert RawProducer(raw, "").init() == Code.INVALID_REQUEST
     producer = RawProducer(raw, topic)
     assert producer.add(0) == [Code.INVALID_PRODUCER_ID_MAPPING]
@@ -237,6 +237,13 @@ def test_timeout_raises_the_epoch_and_the_producer_can_recover(raw, topic):
     producer.timeout_ms = 60_000
     assert producer.end(False) == producer.init() == Code.NONE
     assert producer.add(0) == [producer.end(True)] == [Code.NONE]
+
+
+def test_cluster_setting_limits_the_timeout(broker, raw, topic):
+    with broker.native() as client:
+        client.change_cluster_settings({"max_transaction_timeout_ms": 2 * 86_400_000})
+        assert RawProducer(raw, topic, 86_400_001).init() == Code.NONE
+        client.change_cluster_settings({}, reset=["max_transaction_timeout_ms"])
 
 
 def test_open_transaction_is_listed_and_described(broker, raw, topic):

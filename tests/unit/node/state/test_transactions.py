@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from node.partition.trace import trace_record
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.state import transactions
 from node.state.machine import PartitionState
-from node.state.transactions import TRANSACTION_RANGES_MAX
+from node.state.transactions import LEVEL_6_LIMITS
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchBuilder, assigned, read_header
 from plait.wire.errors import BadRequest, TransactionAborted
@@ -111,13 +112,13 @@ def test_record_attributes_count_toward_the_range_limit() -> None:
     builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=3)
     builder.append(b"x", timestamp_ms=1)
     header = read_header(bytes(transactional(builder.build())))
-    log.state.transactions.check("orders/0", header, TRANSACTION_RANGES_MAX - 4)
+    log.state.transactions.check("orders/0", header, LEVEL_6_LIMITS.ranges - 4)
     with pytest.raises(BadRequest):
-        log.state.transactions.check("orders/0", header, TRANSACTION_RANGES_MAX - 3)
+        log.state.transactions.check("orders/0", header, LEVEL_6_LIMITS.ranges - 3)
 
 
 def test_retried_ack_does_not_count_toward_the_range_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transactions, "TRANSACTION_RANGES_MAX", 3)
+    monkeypatch.setattr(transactions, "LEVEL_6_LIMITS", replace(LEVEL_6_LIMITS, ranges=3))
     log = Log(is_queue=True)
     log.publish(1, 8)
     log.begin(1, producer_id=7)
@@ -127,6 +128,29 @@ def test_retried_ack_does_not_count_toward_the_range_limit(monkeypatch: pytest.M
         assert log.command(1, *take) == (2, [])
     more = log.command(1, *take[:-1], [[lease_id, 4, 4], [lease_id, 6, 6]])
     assert isinstance(more, BadRequest)
+
+
+@pytest.mark.parametrize("is_queue", [True, False])
+def test_large_transaction_ends_in_steps_and_survives_snapshots(is_queue: bool) -> None:
+    log, count = Log(is_queue), 300
+    for producer_id in (7, 8):
+        assert log.command(1, Command.BEGIN_TRANSACTION, producer_id, 0, UNTIL_MS, True) is None
+    attributes = tuple(
+        RecordAttributes(at, at, 5 + at % 2, dedup=f"{at}", dedup_until_ms=50) for at in range(count)
+    )
+    log.publish(1, count, producer_id=7, attributes=attributes if is_queue else ())
+    for number in range(3):
+        log.publish(1, producer_id=8, sequence=number)
+        log.publish(1, producer_id=7, sequence=count + number)
+    for producer_id, committed in ((8, False), (7, True)):
+        while log.command(9, Command.END_TRANSACTION, producer_id, 0, committed, UNTIL_MS, 70):
+            pass
+    state = log.state
+    assert (state.transactions.held_records, state.last_stable_offset) == (0, count + 6)
+    if is_queue:
+        assert state.backlog_records() == count + 3
+    else:
+        assert list(state.transactions.aborted) == [(count + at, count + at) for at in (0, 2, 4)]
 
 
 def test_overlapping_ack_ranges_are_applied_once() -> None:

@@ -1,0 +1,48 @@
+"""Two transactional producers whose batches alternate strictly. Real clients would need a round trip each."""
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.produce import PRODUCE
+from plait.wire.batch import encode_batch
+from plait.wire.header import transactional
+from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.test_produce import request, result
+from tests.integration.kafka.test_transactions import RawProducer
+
+FLINK_TIMEOUT_MS = 3_600_000
+TURNS_IN_FLIGHT = 200
+
+
+class Writers:
+    """Writer N sends the values b"N:0", b"N:1" and so on to partition 0. `server` is a broker or a cluster."""
+
+    def __init__(self, server, topic):
+        self._nodes, self._topic = getattr(server, "nodes", [server]), topic
+        self._producers = [RawProducer(None, f"{topic}-{number}", FLINK_TIMEOUT_MS) for number in range(2)]
+        for producer in self._producers:
+            self._at_coordinator(producer, lambda each: each.init() == Code.NONE)
+            self._at_coordinator(producer, lambda each: each.add(0, topic=topic) == [Code.NONE])
+
+    def take_turns(self, leader, turns):
+        with leader.raw() as raw:
+            for start in range(0, turns, TURNS_IN_FLIGHT):
+                part = range(start, min(turns, start + TURNS_IN_FLIGHT))
+                for turn in part:
+                    for number, producer in enumerate(self._producers):
+                        value = b"%d:%d" % (number, turn)
+                        batch = encode_batch([value], 1_000, base_sequence=turn, **producer.held)
+                        raw.send(PRODUCE, 9, **request(self._topic, bytes(transactional(batch))))
+                for _ in range(2 * len(part)):
+                    assert not (found := result(raw.receive(PRODUCE, 9))).error_code, found
+
+    def end(self, number, committed):
+        """End a writer's transaction, and wait until the partition has applied that."""
+        producer = self._producers[number]
+        self._at_coordinator(producer, lambda each: each.end(committed) == Code.NONE)
+        self._at_coordinator(producer, lambda each: each.describe().transaction_state.startswith("Complete"))
+
+    def _at_coordinator(self, producer, succeeds):
+        def attempt(node):
+            with node.raw() as producer.raw:
+                return succeeds(producer)
+
+        wait_until(lambda: any(attempt(node) for node in self._nodes if node.alive))
