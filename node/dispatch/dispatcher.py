@@ -33,6 +33,8 @@ UNREAD_BYTES_MAX = 4 << 20
 """A partition stops leasing records while more than about this many leased bytes wait to be read from disk."""
 GRANT_BYTES = 1 << 20
 """Maximum bytes assigned to one consumer at a time, estimated from the backlog's mean record size."""
+WINDOW_RETRY_MS = 1_000
+"""How often a full window is checked, since its limits grow without an event when memory is freed."""
 INTERLEAVE_RECORDS_MAX = 32
 """Up to this many records are assigned one at a time to AMQP consumers. More are divided into ranges, which is
 cheaper than a lease for each record.
@@ -115,7 +117,7 @@ class Dispatcher:
         self.now_ms = 0
         """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
-        """When to retry a consumer whose deliveries are paused to isolate a suspected poison message."""
+        """When to retry deliveries that are paused by a full window, or to isolate a suspected poison message."""
         self.redelivered_records = 0
 
     def __bool__(self) -> bool:
@@ -231,8 +233,10 @@ class Dispatcher:
         for pool in self._pools.values():
             was_limited, pool.selector.large = pool.selector.is_limited, self.large
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
-            if pool.selector.is_limited and not was_limited:
-                self.on_window_full()
+            if pool.selector.is_limited and pool.consumers:
+                self.retry_ms = self.retry_ms or self.now_ms + WINDOW_RETRY_MS
+                if not was_limited:
+                    self.on_window_full()
             if available > 0:
                 self._room = room
                 consumers = pool.active() if single else pool.consumers.values()
