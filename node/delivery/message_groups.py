@@ -13,6 +13,8 @@ from itertools import islice
 
 from node.structures.incremental_free import Garbage
 
+LIST_RECORDS_MAX = 64
+"""A group with more records moves from a list to a deque, which takes 760 bytes even if it holds only one."""
 SCANNED_HEADS_MAX = 1_000
 """How many requeued heads may be passed over to find one whose turn it is."""
 
@@ -23,7 +25,9 @@ class MessageGroups:
     __slots__ = ("_done", "_leased", "_waiting")
 
     def __init__(self) -> None:
-        self._waiting: dict[str, deque[int]] = {}  # ascending offsets; never empty, and the head is unsettled
+        self._waiting: dict[
+            str, list[int] | deque[int]
+        ] = {}  # ascending offsets; never empty, and the head is unsettled
         self._done: set[int] = set()  # offsets that were purged or expired before reaching the head
         self._leased: dict[str, set[int]] = {}  # no set is empty
 
@@ -32,7 +36,13 @@ class MessageGroups:
         return len(self._waiting)
 
     def add(self, group: str, first: int, last: int) -> None:
-        self._waiting.setdefault(group, deque()).extend(range(first, last + 1))
+        waiting = self._waiting.get(group)
+        if waiting is None:
+            waiting = self._waiting[group] = [first]
+            first += 1
+        if isinstance(waiting, list) and len(waiting) + last - first >= LIST_RECORDS_MAX:
+            waiting = self._waiting[group] = deque(waiting)
+        waiting.extend(range(first, last + 1))
 
     def head(self, group: str) -> int | None:
         """Return a group's oldest offset, or None if the group is empty or only later records are leased."""
@@ -64,7 +74,8 @@ class MessageGroups:
             self._done.update(range(first, last + 1))
             return None
         while waiting and (waiting[0] <= last or waiting[0] in self._done):
-            self._done.discard(waiting.popleft())
+            self._done.discard(waiting[0])
+            del waiting[0]
         if not waiting:
             del self._waiting[group]
             return None

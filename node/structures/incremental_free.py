@@ -15,7 +15,7 @@ BLOCK_COST = 512
 DICT_ITEM_COST = 16
 """Freeing one dict item counts as freeing this many integers. Longer values are freed separately."""
 
-Garbage = list[Any] | dict[str, deque[int]] | deque[int]
+Garbage = list[Any] | dict[str, list[int] | deque[int]] | deque[int]
 """A container to free: integers, blocks of up to BLOCK_COST integers, or integers by name."""
 
 

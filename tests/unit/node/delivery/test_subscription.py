@@ -339,3 +339,20 @@ def test_new_leader_selects_requeued_records_first() -> None:
     assert again.reserved_count == 6
     again.release([(2, 5), (10, 11)])  # the grant is cancelled
     assert again.choose(1, 12) == [(2, 2)]
+
+
+def test_only_a_lease_that_asks_for_it_has_a_large_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leases in an older log must be cut short as they were when it was written."""
+    monkeypatch.setattr(inflight_window, "WINDOW_RECORDS_MAX", 10)
+    queue = SharedSubscription()
+    assert queue.lease(100, 1, A, [(0, 19)], 30_000) == [(0, 9, 1)]
+    assert queue.lease(100, 2, A, [(10, 19)], 30_000, large=True) == [(10, 19, 1)]
+
+
+def test_a_long_message_group_keeps_its_order() -> None:
+    queue = SharedSubscription()
+    for offset in range(200):
+        queue.add_records(1, RecordAttributes(offset, offset, group="g"))
+    for offset in range(200):
+        assert queue.lease(100, offset, A, [(0, 199)], 30_000) == [(offset, offset, 1)]
+        queue.ack(100, [(offset, offset, offset)])
