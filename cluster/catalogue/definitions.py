@@ -10,7 +10,7 @@ from typing import Any
 
 from cluster.auth.users import Users
 from cluster.catalogue.topics import Topics
-from cluster.exchanges.table import Exchanges
+from cluster.exchanges.table import PARITY_SCALE, Exchanges
 from cluster.exchanges.virtual_hosts import VirtualHosts
 from cluster.model.definition_commands import (
     Bind,
@@ -48,6 +48,7 @@ class Definitions:
 
         A PlaitError leaves the state unchanged.
         """
+        self.exchanges.scale = PARITY_SCALE if features >= PARITY_FEATURE else 1
         match command:
             case CreateVirtualHost():
                 return self.hosts.create(command)

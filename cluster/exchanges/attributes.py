@@ -29,7 +29,7 @@ class RoutingAttributes:
     def get(self, owner: Owner) -> Mapping[str, str]:
         return self._values.get(owner, {})
 
-    def merged(self, owner: Owner, changes: Mapping[str, str | None]) -> dict[str, str]:
+    def merged(self, owner: Owner, changes: Mapping[str, str | None], scale: int = 1) -> dict[str, str]:
         """Return the attributes after `changes`, in which None removes one. Raises LimitReached."""
         values = {
             name: value for name, value in sorted({**self.get(owner), **changes}.items()) if value is not None
@@ -41,9 +41,10 @@ class RoutingAttributes:
                 "nothing was changed",
                 reason="exchange_attributes",
             )
-        if values and self._total_bytes - len(self._encoded.get(owner, b"")) + size_bytes > TOTAL_BYTES_MAX:
+        limit = scale * TOTAL_BYTES_MAX
+        if values and self._total_bytes - len(self._encoded.get(owner, b"")) + size_bytes > limit:
             raise LimitReached(
-                f"a cluster has at most {TOTAL_BYTES_MAX:,} bytes of exchange and binding attributes; nothing was "
+                f"a cluster has at most {limit:,} bytes of exchange and binding attributes; nothing was "
                 "changed: delete some first",
                 reason="exchange_attributes",
             )

@@ -59,14 +59,14 @@ class Bindings:
     def has(self, binding: Binding) -> bool:
         return binding.key() in self._by_key
 
-    def add(self, binding: Binding) -> bool:
+    def add(self, binding: Binding, scale: int = 1) -> bool:
         """Add a binding and return whether it is new. Raises LimitReached without changing the state."""
         key = binding.key()
         if key in self._by_key:
             return False
-        if len(self._by_key) >= BINDINGS_MAX:
+        if len(self._by_key) >= (limit := scale * BINDINGS_MAX):
             raise LimitReached(
-                f"{binding.to} {binding.destination!r} was not bound: a cluster has at most {BINDINGS_MAX:,} "
+                f"{binding.to} {binding.destination!r} was not bound: a cluster has at most {limit:,} "
                 "bindings; delete some first",
                 reason="bindings",
             )

@@ -21,6 +21,8 @@ from cluster.model.field_tables import Arguments, check_short_text, encode_argum
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
 from plait.wire.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 
+PARITY_SCALE = 4
+"""The factor on the cluster's limits of exchanges, bindings and their attributes from PARITY_FEATURE on."""
 EXCHANGES_MAX = 10_000
 """Maximum client-declared exchanges per cluster, across all virtual hosts."""
 DELAYED_TYPE = "x-delayed-message"
@@ -69,6 +71,8 @@ class Exchanges:
         self._encoded: dict[tuple[str, str], bytes] = {}
         self.bindings = Bindings()
         self.attributes = RoutingAttributes()
+        self.scale = 1
+        """The factor on the limits, which the catalogue sets before each command."""
 
     def __len__(self) -> int:
         return len(self._declared)
@@ -114,9 +118,9 @@ class Exchanges:
                 f"exchange {requested.name!r}: names that begin with {RESERVED_PREFIX!r} are reserved; "
                 "choose another name"
             )
-        if len(self._declared) >= EXCHANGES_MAX:
+        if len(self._declared) >= (limit := self.scale * EXCHANGES_MAX):
             raise LimitReached(
-                f"exchange {requested.name!r} was not declared: a cluster has at most {EXCHANGES_MAX:,}; "
+                f"exchange {requested.name!r} was not declared: a cluster has at most {limit:,}; "
                 "delete some first",
                 reason="exchanges",
             )
@@ -146,7 +150,7 @@ class Exchanges:
                 "nothing was bound",
                 argument=MATCH,
             )
-        return self.bindings.add(_binding(command))
+        return self.bindings.add(_binding(command), self.scale)
 
     def unbind(self, command: Unbind) -> bool:
         """Remove a binding. Raises NotFound, NameInvalid or BadRequest."""
@@ -166,14 +170,14 @@ class Exchanges:
         Raises NotFound, NameInvalid, AlreadyExists, BadRequest or LimitReached.
         """
         host, name, queue = owner = command.host, command.exchange, command.queue
-        values = self.attributes.merged(owner, command.attributes)
+        values = self.attributes.merged(owner, command.attributes, self.scale)
         binding = Binding(host, name, "queue", queue, "")
         if command.create and not queue:
             changed = self.declare(DeclareExchange(host, name, "fanout", True, False, False, {}, 0))
         elif self.find(host, name).type != "fanout" or name in PREDECLARED:
             raise BadRequest(f"exchange {name!r} is not a declared fanout exchange; nothing was changed")
         elif command.create:
-            changed = self.bindings.add(binding)
+            changed = self.bindings.add(binding, self.scale)
         elif queue and not self.bindings.has(binding):
             raise NotFound(f"queue {queue!r} is not bound to exchange {name!r}; nothing was changed")
         else:

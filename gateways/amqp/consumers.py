@@ -22,8 +22,8 @@ PREFETCH_DEFAULT = 2_000
 PREFETCH_GROWN_MAX = 50_000_000
 """How far that limit grows on a classic queue, where RabbitMQ has none."""
 CONSUMER_TIMEOUT = "x-consumer-timeout"
-CONSUMERS_MAX = 1_000
-"""Maximum consumers per channel."""
+CONSUMERS_MAX = 100_000
+"""Maximum consumers per channel: one for each queue that a cluster can have."""
 
 
 class Consumer:
@@ -132,6 +132,7 @@ class Consumers(ChannelState):
             raise AmqpError(Code.NOT_ALLOWED, f"attempt to reuse consumer tag '{consumer.tag}'")
         if len(self.by_tag) >= CONSUMERS_MAX:
             reason = f"reached maximum ({CONSUMERS_MAX}) of consumers per channel; open another channel"
+            self.channel.broker.count_limit("channel_consumers")
             raise AmqpError(Code.NOT_ALLOWED, reason)
         self.by_tag[consumer.tag] = consumer
 

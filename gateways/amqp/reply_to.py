@@ -66,6 +66,7 @@ class ReplyConsumer(Consumer):
 
     def _receive(self, reply: bytes) -> bool:
         if self._total.size_bytes > WAITING_BYTES_MAX:
+            self.channel.broker.count_limit("direct_reply_bytes")
             return False
         self._total.size_bytes += len(reply) + REPLY_OVERHEAD_BYTES
         self._waiting.append(reply)

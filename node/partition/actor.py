@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from cluster.admission.limit_log import LimitLog
+from cluster.admission.limits import MEMORY_TIGHT_PERCENT
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
@@ -81,6 +82,7 @@ class Partition(Actor):
         settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
         self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
         self.publishes.on_refused = self.limits.refused
+        self.publishes.has_spare_memory = lambda: context.pressure.memory_percent <= MEMORY_TIGHT_PERCENT
         self.publishes.features = context.features
         self.publishes.cluster_is_restoring = context.is_restoring
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)

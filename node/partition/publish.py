@@ -54,6 +54,8 @@ PUBLISH_WAIT_MS = 25_000
 """Default and maximum time that a publish waits under backpressure before it is rejected."""
 RECORDS_WITH_OPTIONS_MAX = 2_000_000
 """Maximum unacknowledged records per partition with delivery options, such as a delay, TTL or priority."""
+RECORDS_WITH_OPTIONS_LARGE_MAX = 100_000_000
+"""The maximum while the leader has memory to spare."""
 OPTION_CHANGES_MAX = 5_000
 """Maximum records per batch whose delivery options differ from the previous record's. Bounds the apply time."""
 OPTIONS_RETRY_MS = 1_000
@@ -165,6 +167,7 @@ class PublishHandler:
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
         self._by_forward_id: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
+        self.has_spare_memory: Callable[[], bool] = lambda: False
         self.on_refused: Callable[[PlaitError], None] = lambda error: None
         self.length = LengthLimiter(state)
         self.may_drop_from: Callable[[int], bool] = lambda group: False
@@ -556,18 +559,19 @@ class PublishHandler:
                 f"messages, and {OPTION_CHANGES_MAX:,} is the limit; nothing was stored: publish them in smaller "
                 "batches"
             )
-        dedup_full = state.dedup.is_full(self.log_time_ms) and any(
-            options.delivery.dedup for options in publish.options
+        large = self.has_spare_memory()
+        if state.dedup.is_full(self.log_time_ms, large) and any(each.delivery.dedup for each in publish.options):
+            held = f"{len(state.dedup):,} deduplication ids"
+        elif state.attributed_records >= (RECORDS_WITH_OPTIONS_LARGE_MAX if large else RECORDS_WITH_OPTIONS_MAX):
+            held = f"{state.attributed_records:,} messages with delivery options"
+        else:
+            return None
+        return Overloaded(
+            f"{self._name} has {held}, which is its limit{'' if large else ' while its node is short of memory'}; "
+            "nothing was stored; try again later",
+            reason="specials",
+            retry_after_ms=OPTIONS_RETRY_MS,
         )
-        if dedup_full or state.attributed_records >= RECORDS_WITH_OPTIONS_MAX:
-            return Overloaded(
-                f"{self._name} has reached its limit for messages with delivery options "
-                f"({state.attributed_records:,} now) or deduplication ids ({len(state.dedup):,} now); nothing was "
-                "stored; try again later",
-                reason="specials",
-                retry_after_ms=OPTIONS_RETRY_MS,
-            )
-        return None
 
     def _attributes(self, publish: Publish) -> Sequence[RecordAttributes]:
         if publish.header.is_transactional:

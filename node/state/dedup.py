@@ -9,7 +9,9 @@ from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 DEDUP_IDS_MAX = 500_000
-"""Maximum ids per partition. Publishes with further ids are refused until old ones expire."""
+"""Maximum ids per partition while memory is tight. Further ids are refused until old ones expire."""
+DEDUP_IDS_LARGE_MAX = 20_000_000
+"""The maximum otherwise. Only new ids remove expired ones, so ids must never be what stops all publishes."""
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
@@ -29,9 +31,10 @@ class DedupTable:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def is_full(self, log_time_ms: int) -> bool:
+    def is_full(self, log_time_ms: int, large: bool = False) -> bool:
         """Return whether the table is at its limit and its oldest id has not expired."""
-        return len(self._entries) >= DEDUP_IDS_MAX and self._order[0][2] > log_time_ms
+        limit = DEDUP_IDS_LARGE_MAX if large else DEDUP_IDS_MAX
+        return len(self._entries) >= limit and self._order[0][2] > log_time_ms
 
     def record(
         self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = ""

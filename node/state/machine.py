@@ -314,6 +314,7 @@ class PartitionState:
         assert header.base_offset == entry.base_offset == self.next_offset, (
             "the batch does not start at the next offset"
         )
+        keeps_senders = envelope.flags & KEEPS_SENDERS != 0
         if header.producer_id >= 0:
             self.producers.record(
                 header.producer_id,
@@ -322,10 +323,10 @@ class PartitionState:
                 header.count,
                 header.base_offset,
                 log_time_ms,
+                keeps_senders,
             )
         if envelope.forward_incarnation:
             forward_id = envelope.forward_incarnation, envelope.forward_request
-            keeps_senders = envelope.flags & KEEPS_SENDERS != 0
             self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)
         self.time_index.add(header.base_offset, header.count, len(batch), log_time_ms, header.max_timestamp_ms)
         self.next_offset += header.count

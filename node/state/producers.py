@@ -27,6 +27,10 @@ REMEMBERED_BATCHES = 5
 """Batches remembered per producer: max.in.flight.requests.per.connection of an idempotent Kafka producer."""
 PRODUCERS_MAX = 10_000
 """Maximum producers remembered per partition. The least recently active is evicted first."""
+RETRYING_PRODUCERS_MAX = 100_000
+"""The maximum from PARITY_FEATURE on, for producers that have been active within RETRY_MS."""
+RETRY_MS = 15 * 60_000
+"""How long a producer may still retry a batch. Kafka's delivery.timeout.ms is 2 minutes by default."""
 PRODUCER_IDLE_MS_MAX = 24 * 3600 * 1000
 """How long an idle producer is remembered (Kafka's producer.id.expiration.ms)."""
 SEQUENCES = 1 << 31
@@ -85,7 +89,7 @@ class Producer:
     """The epoch and recent batches of one idempotent producer."""
 
     epoch: int
-    batches: deque[RecentBatch]
+    batches: tuple[RecentBatch, ...]
     """The most recent batches, newest last. Never empty."""
     last_active_ms: int
 
@@ -133,24 +137,39 @@ class ProducerTable:
         return NEW
 
     def record(
-        self, producer_id: int, epoch: int, first_sequence: int, count: int, base_offset: int, log_time_ms: int
+        self,
+        producer_id: int,
+        epoch: int,
+        first_sequence: int,
+        count: int,
+        base_offset: int,
+        log_time_ms: int,
+        keeps_retrying: bool = False,
     ) -> None:
         """Remember a committed batch, and evict idle or excess producers."""
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
         producer = self._producers.get(producer_id)
         if producer is None:
-            self._producers[producer_id] = Producer(epoch, deque((batch,), REMEMBERED_BATCHES), log_time_ms)
-            if len(self._producers) > PRODUCERS_MAX:
-                self._producers.popitem(last=False)
+            self._producers[producer_id] = Producer(epoch, (batch,), log_time_ms)
+            self._evict(log_time_ms, keeps_retrying)
         else:
             if producer.epoch != epoch:
                 producer.epoch = epoch
-                producer.batches.clear()
-            producer.batches.append(batch)
+                producer.batches = ()
+            producer.batches = (*producer.batches[1 - REMEMBERED_BATCHES :], batch)
             producer.last_active_ms = log_time_ms
             self._producers.move_to_end(producer_id)
         self.last_base_offset = base_offset
         self.expire(log_time_ms)
+
+    def _evict(self, log_time_ms: int, keeps_retrying: bool) -> None:
+        """Make room for a new producer. Evicting two lets the table shrink after a burst."""
+        producers = self._producers
+        for _ in range(min(2, len(producers) - PRODUCERS_MAX)):
+            may_retry = keeps_retrying and next(iter(producers.values())).last_active_ms > log_time_ms - RETRY_MS
+            if may_retry and len(producers) <= RETRYING_PRODUCERS_MAX:
+                return
+            producers.popitem(last=False)
 
     def expire(self, log_time_ms: int) -> int:
         """Evict producers idle for PRODUCER_IDLE_MS_MAX, and return their number."""
@@ -168,9 +187,7 @@ class ProducerTable:
 
         A row has the producer id, epoch and log time, then first sequence, last sequence and offset per batch.
         """
-        now = [
-            (key, each.epoch, each.last_active_ms, tuple(each.batches)) for key, each in self._producers.items()
-        ]
+        now = [(key, each.epoch, each.last_active_ms, each.batches) for key, each in self._producers.items()]
         rows = map(_flat_row, now)
         return gather_steps([SNAPSHOT_FORMAT if len(now) > CHUNK_ROWS else 1, pack_rows(rows)])
 
@@ -185,7 +202,7 @@ class ProducerTable:
             )
         table = cls()
         for producer_id, epoch, log_time_ms, *flat in unpack_rows(producers):
-            batches = deque(zip(flat[::3], flat[1::3], flat[2::3], strict=True), REMEMBERED_BATCHES)
+            batches = tuple(zip(flat[::3], flat[1::3], flat[2::3], strict=True))
             table._producers[producer_id] = Producer(epoch, batches, log_time_ms)
             if len(table) % STEP_ITEMS == 0:
                 yield

@@ -78,6 +78,10 @@ class BrokerSession:
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
 
+    def count_limit(self, name: str) -> None:
+        """Count a limit that a gateway enforces with an error of its own protocol."""
+        self._control.limits_reached[name] += 1
+
     def close(self) -> None:
         self.pubsub.unsubscribe_all()
         self._control.listeners.pop(self._guard.reconcile, None)

@@ -329,3 +329,10 @@ def test_a_consumer_that_does_not_read_is_paused_and_then_gets_everything(broker
         assert ready(channel) > 0
         wait_until(lambda: slow.process_data_events(0.05) or len(inbox.got) == 40)
         assert [body for _, _, body in inbox.got] == [b"%d" % number + padding for number in range(40)]
+
+
+@pytest.mark.verify
+def test_channel_takes_more_than_a_thousand_consumers(channel):
+    fill(channel, 0)
+    inboxes = [Inbox(channel) for _ in range(1_001)]
+    assert channel.queue_declare("q", passive=True).method.consumer_count == len(inboxes)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cluster.exchanges.table import Exchange
-from cluster.model.commands import CreateTopic, DeleteTopic, decode_command, encode_command
+from cluster.model.commands import ActivateFeatures, CreateTopic, DeleteTopic, decode_command, encode_command
 from cluster.model.definition_commands import (
     Bind,
     ClearPermissions,
@@ -20,6 +20,7 @@ from cluster.model.definition_commands import (
     SetPermissions,
     Unbind,
 )
+from cluster.model.features import PARITY_FEATURE
 from cluster.model.field_tables import ARGUMENTS_BYTES_MAX
 from plait.wire import errors
 from plait.wire.exchanges import PREDECLARED
@@ -148,6 +149,9 @@ def test_exchange_binding_and_virtual_host_counts_are_limited(harness, monkeypat
     assert not harness.changes(bind("x", "orders"))
     harness.value(CreateVirtualHost("a", "a", 5))
     harness.refused(CreateVirtualHost("b", "b", 5), errors.LimitReached)
+    harness.do(ActivateFeatures(PARITY_FEATURE, 5))
+    assert harness.changes(exchange("y"))
+    assert harness.changes(bind("x", "audit"))
 
 
 # bindings

@@ -312,3 +312,15 @@ def test_lowered_backlog_limit_is_reached_gradually(overflow: Any) -> None:
         backlog.append(queue.partition.state.backlog_records())
     assert backlog[0] > backlog[1] > backlog[2]
     assert backlog[-1] == 3
+
+
+@pytest.mark.parametrize("options", [LATER, Delivery(dedup="b")])
+def test_small_limits_apply_only_while_memory_is_tight(monkeypatch: pytest.MonkeyPatch, options: Delivery) -> None:
+    monkeypatch.setattr(publishing_module, "RECORDS_WITH_OPTIONS_MAX", 1)
+    monkeypatch.setattr(dedup, "DEDUP_IDS_MAX", 1)
+    leader = Leader()
+    leader.send(LATER, Delivery(dedup="a"))
+    leader.commit()
+    assert "short of memory" in str(leader.send(options).promise.error)
+    leader.publishing.has_spare_memory = lambda: True
+    assert leader.send(options).promise.error is None

@@ -201,3 +201,15 @@ def test_withdrawn_batch_is_forgotten() -> None:
     speculative.withdraw()
     assert len(speculative) == 0
     speculative.begin(Header(10), 110)
+
+
+def test_producers_that_may_still_retry_exceed_the_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(producers, "PRODUCERS_MAX", 2)
+    monkeypatch.setattr(producers, "RETRYING_PRODUCERS_MAX", 4)
+    table = ProducerTable()
+    for number in range(5):
+        table.record(number, 0, 0, 1, number, 0, keeps_retrying=True)
+    assert table.ids() == [1, 2, 3, 4]
+    for number in (5, 6):
+        table.record(number, 0, 0, 1, number, producers.RETRY_MS, keeps_retrying=True)
+    assert table.ids() == [5, 6]
