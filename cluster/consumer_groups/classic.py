@@ -22,18 +22,11 @@ from cluster.consumer_groups.classic_commands import (
     MemberProfile,
     TimeOutRebalance,
 )
+from cluster.consumer_groups.limits import LIMITS
 from plait.wire.errors import BadRequest, LimitReached, StaleGeneration, WrongKind
 
-CLASSIC_GROUPS_MAX = 5_000
-"""Maximum classic groups per coordinator partition. The group that has been empty longest makes room."""
-CLASSIC_GROUP_MEMBERS_MAX = 1_000
-"""Maximum members per classic group."""
-CLASSIC_MEMBERS_MAX = 20_000
-"""Maximum members of classic groups per coordinator partition."""
-CLASSIC_GROUP_BYTES_MAX = 8 << 20
-"""Maximum size of one group's member metadata and assignments."""
-CLASSIC_BYTES_MAX = 64 << 20
-"""Maximum size of all member metadata and assignments per coordinator partition."""
+EMPTY_GROUPS_KEPT_UNTIL = 5_000
+"""The number of classic groups from which a new one replaces the group that has been empty longest."""
 INITIAL_DELAY_MS = 500
 """How long the first rebalance of an empty group of consumers waits, so that those starting together share it.
 
@@ -85,6 +78,9 @@ class ClassicGroup(Struct, array_like=True):
 
 class ClassicGroups:
     """All classic groups of one coordinator partition. A command that raises changes nothing."""
+
+    limits = LIMITS
+    """Those of the command that is being applied."""
 
     def __init__(self) -> None:
         self._groups: dict[str, ClassicGroup] = {}
@@ -284,30 +280,34 @@ class ClassicGroups:
         self._bytes += sign * group.size_bytes
 
     def _check_room(self, name: str, group: ClassicGroup, adds_member: bool, added_bytes: int) -> None:
-        for total, limit, what in (
-            (len(group.members) + adds_member, CLASSIC_GROUP_MEMBERS_MAX, "members per group"),
-            (self._members + adds_member, CLASSIC_MEMBERS_MAX, "members per coordinator"),
-            (group.size_bytes + added_bytes, CLASSIC_GROUP_BYTES_MAX, "bytes of member data per group"),
-            (self._bytes + added_bytes, CLASSIC_BYTES_MAX, "bytes of member data per coordinator"),
+        limits = self.limits
+        for total, limit, what, reason in (
+            (len(group.members) + adds_member, limits.group_members, "members per group", "group_members"),
+            (self._members + adds_member, limits.members, "members per coordinator", "group_members"),
+            (group.size_bytes + added_bytes, limits.classic_group_bytes, "bytes of member data", "group_bytes"),
+            (self._bytes + added_bytes, limits.classic_bytes, "bytes on its coordinator", "group_bytes"),
         ):
             if total > limit:
                 raise LimitReached(
                     f"group {name} would need {total:,} {what}, and the limit is {limit:,}; nothing was done: "
                     "use fewer members",
                     limit=limit,
+                    reason=reason,
                 )
 
     def _make_room(self) -> None:
-        if len(self._groups) < CLASSIC_GROUPS_MAX:
+        if len(self._groups) < EMPTY_GROUPS_KEPT_UNTIL:
             return
         empty = [(group.emptied_ms, name) for name, group in self._groups.items() if not group.members]
-        if not empty:
+        if empty:
+            del self._groups[min(empty)[1]]
+        elif len(self._groups) >= self.limits.groups:
             raise LimitReached(
-                f"a coordinator has at most {CLASSIC_GROUPS_MAX:,} groups with members; nothing was done: stop "
+                f"a coordinator has at most {self.limits.groups:,} groups with members; nothing was done: stop "
                 "consumers that are no longer used",
-                limit=CLASSIC_GROUPS_MAX,
+                limit=self.limits.groups,
+                reason="groups",
             )
-        del self._groups[min(empty)[1]]
 
     def _remove(self, group: ClassicGroup, member_ids: Iterable[str], log_time_ms: int) -> None:
         self._count(group, -1)

@@ -92,6 +92,7 @@ def apply_heartbeat(
     The result is an error if the member was removed for exceeding its rebalance timeout.
     """
     name, member_id = heartbeat.group, heartbeat.member
+    groups.before_change(name)
     leave = LeaveGroup(name, member_id, False, heartbeat.log_time_ms)
     if heartbeat.epoch == JOIN_EPOCH:
         changed = _join(groups, heartbeat)

@@ -15,6 +15,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import partial
+from io import BytesIO
 
 import cbor2
 import msgspec
@@ -27,33 +29,20 @@ from cluster.consumer_groups.commands import (
     LeaveGroup,
     PartitionsAdded,
 )
+from cluster.consumer_groups.limits import LIMITS
 from plait.wire.errors import LimitReached, StaleGeneration
-from replication.machine.interface import NewerVersion
+from replication.machine.interface import NewerVersion, Steps
+from replication.machine.snapshot_rows import TableView, TableViews, sorted_in_steps
 
-GROUPS_MAX = 5_000
-"""Maximum non-empty consumer groups per coordinator partition."""
-GROUP_MEMBERS_MAX = 250
-"""Maximum members per consumer group."""
-COORDINATED_MEMBERS_MAX = 20_000
-"""Maximum members per coordinator partition."""
 MEMBER_TOPICS_MAX = 100
-"""Maximum topics per member."""
-GROUP_PARTITIONS_MAX = 10_000
-"""Maximum partitions per consumer group, checked when a member joins."""
-COORDINATED_PARTITIONS_MAX = 500_000
-"""Maximum partitions across a coordinator's groups, checked when a member joins."""
-KAFKA_GROUP_MEMBERS_MAX = 1_000
+"""Maximum topics per native member. The SDK's members read one."""
 KAFKA_MEMBER_TOPICS_MAX = 10_000
-"""The limits for a Kafka member. Released nodes apply the lower ones to native members, so those cannot change."""
-GROUP_SUBSCRIPTIONS_MAX = 100_000
-"""Maximum (member, topic) pairs per group, which bounds the time of a rebalance."""
-KAFKA_PROFILES_BYTES_MAX = 16 << 20
-"""Maximum size of the Kafka members' subscriptions and other fields per coordinator partition."""
 SESSION_MS_MIN = 100
 SESSION_MS_MAX = 1_800_000
 
 SNAPSHOT_FORMAT = 2
 """Newest format, stored as the first element of a snapshot. Format 1 is written if there is no Kafka member."""
+_CBOR_ARRAY = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +132,9 @@ ChangedMembers = list[tuple[str, str]]
 class GroupMembership:
     """All groups of one coordinator partition. A group without members is not kept."""
 
+    limits = LIMITS
+    """Those of the command that is being applied."""
+
     def __init__(self) -> None:
         # Iterate in sorted order when changing several groups, so that replicas assign the same generations.
         self._groups: dict[str, Group] = {}
@@ -150,10 +142,15 @@ class GroupMembership:
         self._partitions = 0
         self._profiles_bytes = 0
         self._generation = 0
+        self._views: TableViews[str] = TableViews()
         self.log_time_ms = 0
         """The highest command timestamp so far."""
 
     # Commands
+
+    def before_change(self, name: str) -> None:
+        """Keep a group's present state for the snapshots that are being encoded."""
+        self._views.before_change(name)
 
     def join(
         self, command: JoinGroup, kafka: KafkaProfile | None = None, replaces: str = ""
@@ -163,6 +160,7 @@ class GroupMembership:
         The member takes over the partitions of the member `replaces`, if given.
         """
         self._check_join(command, kafka, replaces or command.member)
+        self.before_change(command.group)
         group = self._groups.get(command.group)
         if group is None:
             group = self._groups[command.group] = Group()
@@ -184,6 +182,7 @@ class GroupMembership:
 
     def leave(self, command: LeaveGroup) -> ChangedMembers:
         """Remove a member and reassign its partitions. Unknown members are ignored."""
+        self.before_change(command.group)
         group = self._groups.get(command.group)
         member = group.members.pop(command.member, None) if group is not None else None
         if group is None or member is None:
@@ -209,6 +208,7 @@ class GroupMembership:
 
     def release(self, name: str, member: str, freed: list[TopicPartition]) -> ChangedMembers:
         """Hand some of a member's revoked partitions to their new owners."""
+        self.before_change(name)
         group = self._groups[name]
         for partition in freed:
             del group.members[member].held[partition], group.owners[partition]
@@ -220,6 +220,7 @@ class GroupMembership:
         affected: ChangedMembers = []
         for name, group in sorted(self._groups.items()):
             if group.partitions.get(command.topic_id, command.partitions) < command.partitions:
+                self.before_change(name)
                 affected += self._rebalance(name, group, {command.topic_id: command.partitions})
         return affected
 
@@ -230,6 +231,7 @@ class GroupMembership:
             gone = [partition for partition in group.owners if partition[0] == topic_id]
             if topic_id not in group.partitions and not gone:
                 continue
+            self.before_change(name)
             for member in group.members.values():
                 member.topics = tuple(topic for topic in member.topics if topic != topic_id)
             assigned = {owner for partition in gone if (owner := group.assignee(partition)) is not None}
@@ -345,28 +347,29 @@ class GroupMembership:
         added_bytes = _size_bytes(kafka) - _size_bytes(previous.kafka if previous is not None else None)
         known = sum(group.partitions.values())
         added = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
-        for total, limit, what in (
-            (len(self._groups) + (command.group not in self._groups), GROUPS_MAX, "groups"),
+        limits = self.limits
+        members_max = limits.group_members if kafka else limits.native_group_members
+        topics_max = KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX
+        for total, limit, what, reason in (
+            (len(self._groups) + (command.group not in self._groups), limits.groups, "groups", "groups"),
+            (len(group.members) + new, members_max, "members per group", "group_members"),
+            (self._members + new, limits.members, "members per coordinator", "group_members"),
+            (len(command.topics), topics_max, "topics per member", "group_topics"),
             (
-                len(group.members) + new,
-                KAFKA_GROUP_MEMBERS_MAX if kafka else GROUP_MEMBERS_MAX,
-                "members per group",
+                pairs + len(command.topics),
+                limits.group_pairs,
+                "pairs of member and topic per group",
+                "group_topics",
             ),
-            (self._members + new, COORDINATED_MEMBERS_MAX, "members per coordinator"),
-            (len(command.topics), KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX, "topics per member"),
-            (pairs + len(command.topics), GROUP_SUBSCRIPTIONS_MAX, "pairs of member and topic per group"),
-            (
-                self._profiles_bytes + added_bytes,
-                KAFKA_PROFILES_BYTES_MAX,
-                "bytes of subscriptions per coordinator",
-            ),
-            (known + added, GROUP_PARTITIONS_MAX, "partitions per group"),
-            (self._partitions + added, COORDINATED_PARTITIONS_MAX, "partitions per coordinator"),
+            (self._profiles_bytes + added_bytes, limits.profiles_bytes, "bytes of subscriptions", "group_bytes"),
+            (known + added, limits.group_partitions, "partitions per group", "group_partitions"),
+            (self._partitions + added, limits.partitions, "partitions per coordinator", "group_partitions"),
         ):
             if total > limit:
                 raise LimitReached(
                     f"{command.member} did not join {command.group}: there are at most {limit:,} {what}",
                     limit=limit,
+                    reason=reason,
                 )
 
     def _advance_time(self, log_time_ms: int) -> None:
@@ -427,36 +430,13 @@ class GroupMembership:
 
     # Snapshots
 
-    def snapshot(self) -> bytes:
-        """Encode all groups. Equal states give equal bytes."""
-        groups = []
-        for name in sorted(self._groups):
-            group = self._groups[name]
-            numbers = {member: number for number, member in enumerate(sorted(group.members))}
-            members = [
-                [
-                    member,
-                    found.client,
-                    found.topics,
-                    found.session_ms,
-                    found.joined_ms,
-                    found.generation,
-                    [number for partition in sorted(found.held) for number in (*partition, found.held[partition])],
-                    *([msgspec.to_builtins(found.kafka)] if found.kafka is not None else []),
-                ]
-                for member, found in sorted(group.members.items())
-            ]
-            targets = [
-                number
-                for partition in sorted(group.targets)
-                for number in (*partition, numbers[group.targets[partition]])
-            ]
-            groups.append([name, sorted(group.partitions.items()), members, targets])
-        format_version = SNAPSHOT_FORMAT if self._profiles_bytes else 1
-        return cbor2.dumps([format_version, self._generation, self.log_time_ms, groups])
+    def snapshot(self) -> Steps[bytes]:
+        """Encode all groups as they are now, in steps. Equal states give equal bytes."""
+        head = [SNAPSHOT_FORMAT if self._profiles_bytes else 1, self._generation, self.log_time_ms]
+        return _snapshot(head, list(self._groups), self._views.begin(partial(_row, self._groups)))
 
-    def restore(self, state: bytes) -> None:
-        """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
+    def restore(self, state: bytes) -> Steps[None]:
+        """Replace the state with a snapshot, in steps. Raises NewerVersion for an unknown format."""
         format_version, *rest = cbor2.loads(state)
         if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(f"consumer groups of format {format_version}; this version reads {SNAPSHOT_FORMAT}")
@@ -473,8 +453,48 @@ class GroupMembership:
             names = [row[0] for row in members]
             group.targets = {partition: names[number] for partition, number in _decode_triples(targets).items()}
             group.target_counts = Counter(group.targets.values())
+            yield
         self._members = sum(len(group.members) for group in self._groups.values())
         self._partitions = sum(sum(group.partitions.values()) for group in self._groups.values())
+
+
+def _snapshot(head: list[int], names: list[str], view: TableView[str]) -> Steps[bytes]:
+    """Encode [*head, [row, ...]] one row at a time."""
+    stream = BytesIO()
+    encoder = cbor2.CBOREncoder(stream)
+    encoder.encode_length(_CBOR_ARRAY, len(head) + 1)
+    for field_ in head:
+        encoder.encode(field_)
+    encoder.encode_length(_CBOR_ARRAY, len(names))
+    parts = [stream.getvalue()]
+    for row in view.rows((yield from sorted_in_steps(names))):
+        parts.append(row)
+        yield
+    return b"".join(parts)
+
+
+def _row(groups: dict[str, Group], name: str) -> bytes:
+    group = groups.get(name)
+    if group is None:
+        return b""
+    numbers = {member: number for number, member in enumerate(sorted(group.members))}
+    members = [
+        [
+            member,
+            found.client,
+            found.topics,
+            found.session_ms,
+            found.joined_ms,
+            found.generation,
+            [number for partition in sorted(found.held) for number in (*partition, found.held[partition])],
+            *([msgspec.to_builtins(found.kafka)] if found.kafka is not None else []),
+        ]
+        for member, found in sorted(group.members.items())
+    ]
+    targets = [
+        number for partition in sorted(group.targets) for number in (*partition, numbers[group.targets[partition]])
+    ]
+    return cbor2.dumps([name, sorted(group.partitions.items()), members, targets])
 
 
 def unknown_member_error(group: str, member: str) -> StaleGeneration:

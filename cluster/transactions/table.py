@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 import cbor2
 
+from cluster.consumer_groups.limits import LIMITS
 from cluster.transactions.commands import (
     BeginTransaction,
     CompleteTransaction,
@@ -46,8 +47,6 @@ from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, unpack_rows
 
 TRANSACTION_MS_MIN = 1_000
-TRANSACTION_GROUPS_MAX = 1_000
-"""Maximum partitions in which one transaction may publish, acknowledge or commit offsets."""
 TRANSACTION_IDS_MAX = 100_000
 """Maximum transactional ids per coordinator partition."""
 TRANSACTION_IDLE_MS = 7 * 24 * 3600 * 1000
@@ -150,6 +149,9 @@ class Transaction:
 class TransactionTable:
     """The transactions of one coordinator partition, by transactional id."""
 
+    limits = LIMITS
+    """Those of the command that is being applied."""
+
     def __init__(self) -> None:
         self._by_name: OrderedDict[str, Transaction] = OrderedDict()  # longest idle first
         self._ended: OrderedDict[str, None] = OrderedDict()  # ids of ended transactions, in the same order
@@ -230,7 +232,7 @@ class TransactionTable:
             raise kind(
                 f"transaction {command.name} is over ({reason}); nothing was done: begin a new one", why=reason
             )
-        transaction.groups = _with_groups(transaction, command.groups)
+        transaction.groups = _with_groups(transaction, command.groups, self.limits.transaction_partitions)
         transaction.last_ms = self.log_time_ms
 
     def _end(self, command: EndTransaction) -> Decision:
@@ -289,7 +291,7 @@ class TransactionTable:
         transaction = self._of_producer(command)
         if transaction.is_decided:
             return None
-        transaction.groups = _with_groups(transaction, command.groups)
+        transaction.groups = _with_groups(transaction, command.groups, self.limits.transaction_partitions)
         transaction.last_ms = self.log_time_ms
         if transaction.has_ended:
             transaction.state, transaction.reason, transaction.previous = ONGOING, "", None
@@ -380,6 +382,7 @@ class TransactionTable:
                 f"cannot begin a transaction: {TRANSACTION_IDS_MAX:,} transactional ids are in use; "
                 "reuse an existing id",
                 limit=TRANSACTION_IDS_MAX,
+                reason="transactional_ids",
             )
 
     def snapshot(self) -> Steps[bytes]:
@@ -451,11 +454,13 @@ def _outcomes_after(ended: Transaction) -> list[Outcome]:
     return [*ended.outcomes, outcome][-OUTCOMES_KEPT:]
 
 
-def _with_groups(transaction: Transaction, added: tuple[int, ...]) -> set[int]:
+def _with_groups(transaction: Transaction, added: tuple[int, ...], limit: int) -> set[int]:
     groups = transaction.groups.union(added)
-    if len(groups) > TRANSACTION_GROUPS_MAX:
-        raise BadRequest(
-            f"a transaction has at most {TRANSACTION_GROUPS_MAX:,} partitions; nothing was done: commit sooner"
+    if len(groups) > limit:
+        raise LimitReached(
+            f"a transaction has at most {limit:,} partitions; nothing was done: commit sooner",
+            limit=limit,
+            reason="transaction_partitions",
         )
     return groups
 

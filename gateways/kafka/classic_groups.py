@@ -26,6 +26,7 @@ _REASONS = {
 def group_error_code(request: Request, error: PlaitError) -> Code:
     """Return the code for an error of a classic group's coordinator."""
     if isinstance(error, LimitReached):
+        request.broker.names.error(error)  # counts the limit
         return Code.GROUP_MAX_SIZE_REACHED
     if isinstance(error, SettingInvalid):
         return Code.INVALID_SESSION_TIMEOUT

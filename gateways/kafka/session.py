@@ -80,6 +80,8 @@ class Request:
         """Return the code for an error, by default in the API's scope. Logs an unexpected exception."""
         if not isinstance(error, KafkaError | PlaitError):
             self.session.driver.on_internal_error(error)
+        if isinstance(error, PlaitError) and self.session.established:
+            self.broker.names.error(error)  # counts a limit
         return code_of(error, scope or self.api.scope)
 
     def message(self, error: Exception) -> str:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TypeVar
 
-from cluster.consumer_groups.classic import CLASSIC_GROUP_BYTES_MAX, CLASSIC_GROUP_MEMBERS_MAX
 from cluster.consumer_groups.classic_commands import Assignment, MemberProfile
+from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import check_features
 from cluster.model.names import check_subscription_name
@@ -36,6 +36,8 @@ T = TypeVar("T")
 CLASSIC_GROUPS_FEATURE = 6
 """The first feature level with classic consumer groups."""
 SESSION_MS_MIN = 1_000
+REQUEST_BYTES_MAX = 8 << 20
+"""Maximum size of one member's metadata or of a group's assignments, which are one log entry."""
 MEMBER_PROTOCOLS_MAX = 100
 """Maximum assignment protocols that one member offers."""
 MEMBER_ID_CHARACTERS_MAX = 512
@@ -74,7 +76,7 @@ class ClassicGroupService:
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
         """Wait for the caller's assignment. The group's leader passes the `assignments` by member id."""
         size_bytes = sum(len(member_id) + len(each.opaque) for member_id, each in assignments.items())
-        if size_bytes > CLASSIC_GROUP_BYTES_MAX:
+        if size_bytes > REQUEST_BYTES_MAX:
             return rejected(_too_large_error("the assignments", size_bytes))
         return self._call(group, SyncClassicRpc(group, caller, assignments))
 
@@ -84,8 +86,8 @@ class ClassicGroupService:
     def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
         """Remove members, given as (member id or "", instance id). Return for each a `reason`, or ""."""
         try:
-            if len(members) > CLASSIC_GROUP_MEMBERS_MAX:
-                raise BadRequest(f"at most {CLASSIC_GROUP_MEMBERS_MAX:,} members can leave, not {len(members):,}")
+            if len(members) > LIMITS.group_members:
+                raise BadRequest(f"at most {LIMITS.group_members:,} members can leave, not {len(members):,}")
             for member in members:
                 _check_ids(*member)
         except PlaitError as error:
@@ -151,13 +153,14 @@ def _check_profile(member_id: str, profile: MemberProfile) -> None:
     if len(profile.protocols) > MEMBER_PROTOCOLS_MAX:
         raise BadRequest(f"a member may offer {MEMBER_PROTOCOLS_MAX} protocols, not {len(profile.protocols):,}")
     size_bytes = sum(len(name) + len(metadata) for name, metadata in profile.protocols)
-    if size_bytes > CLASSIC_GROUP_BYTES_MAX:
+    if size_bytes > REQUEST_BYTES_MAX:
         raise _too_large_error("the member's protocols", size_bytes)
 
 
 def _too_large_error(what: str, size_bytes: int) -> LimitReached:
     return LimitReached(
-        f"{what} have {size_bytes:,} bytes, and a group may store {CLASSIC_GROUP_BYTES_MAX:,}; nothing was done: "
+        f"{what} have {size_bytes:,} bytes, and one request may store {REQUEST_BYTES_MAX:,}; nothing was done: "
         "split the group",
-        limit=CLASSIC_GROUP_BYTES_MAX,
+        limit=REQUEST_BYTES_MAX,
+        reason="group_bytes",
     )

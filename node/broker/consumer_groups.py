@@ -113,7 +113,10 @@ class ConsumerGroups:
         check_subscription_name(group)
         _check_member(member, client, session_ms)
         if not 0 < len(topics) <= MEMBER_TOPICS_MAX:
-            raise LimitReached(f"a group member must read 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}")
+            raise LimitReached(
+                f"a group member must read 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}",
+                reason="group_topics",
+            )
         if any(self._metadata.resolve(name) is None for name in topics):
             await self._metadata.read_barrier()
         found = [self._resolver.find(name, "topic") for name in topics]

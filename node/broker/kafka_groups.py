@@ -70,7 +70,8 @@ class KafkaGroups:
             return rejected(
                 LimitReached(
                     f"the commit has {len(offsets):,} offsets and {size_bytes:,} bytes of metadata, and the "
-                    f"limits are {COMMIT_POSITIONS_MAX:,} and {COMMIT_METADATA_BYTES_MAX:,}; commit fewer at once"
+                    f"limits are {COMMIT_POSITIONS_MAX:,} and {COMMIT_METADATA_BYTES_MAX:,}; commit fewer at once",
+                    reason="offsets",
                 )
             )
         return self._call(group, CommitGroupOffsetsRpc(group, member, generation, instance_id, offsets))

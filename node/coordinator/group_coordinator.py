@@ -36,6 +36,7 @@ from cluster.consumer_groups.commands import (
 )
 from cluster.consumer_groups.deadlines import Deadlines
 from cluster.consumer_groups.heartbeats import HEARTBEAT_COMMAND, apply_heartbeat, decode_heartbeat
+from cluster.consumer_groups.limits import LEVEL_6_LIMITS, LIMITS
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
@@ -65,6 +66,8 @@ MemberKey = tuple[str, str]
 
 SNAPSHOT_FORMAT = 4
 """Newest snapshot format. Formats 1 (offsets), 2 (groups) and 3 (transactions) are written while they suffice."""
+PARITY_PREFIX = b"\xf7"
+"""Precedes each command from PARITY_FEATURE on, and selects the limits with which it is applied."""
 HEARTBEAT_WAIT_MS_MAX = 30_000
 """Maximum long-poll time of a heartbeat."""
 EXPIRE_RETRY_MS = 200
@@ -90,6 +93,9 @@ class CoordinatorState:
 
     def apply_command(self, index: int, command: bytes) -> object:
         """Apply a committed transaction, group or offset command."""
+        limits = LIMITS if command.startswith(PARITY_PREFIX) else LEVEL_6_LIMITS
+        self.positions.limits = self.groups.limits = self.classic.limits = self.transactions.table.limits = limits
+        command = command.removeprefix(PARITY_PREFIX)
         if command[0] == TRANSACTION_COMMAND:
             return self.transactions.apply_command(command)
         if command[0] == GROUP_COMMAND:
@@ -209,7 +215,7 @@ class CoordinatorState:
         found = yield from OffsetStore.from_snapshot(positions)
         members = GroupMembership()
         if groups:
-            members.restore(groups)
+            yield from members.restore(groups)
         install_transactions = yield from self.transactions.restore(transactions)
 
         def install() -> None:
@@ -249,6 +255,7 @@ class Coordinator(Actor):
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._wake_members)
         self.replica = CommandReplica(host, name, self.state, refusal, self._on_role_change)
+        self.replica.before_submit = lambda command: PARITY_PREFIX + command if has_parity() else command
         transactions = self.state.transactions
         self.transactions = TransactionCoordinator(host, self.replica, transactions.table, send_marker, wall_ms)
         transactions.on_change = self.transactions.on_change

@@ -27,6 +27,7 @@ from typing import Any
 
 import cbor2
 
+from cluster.consumer_groups.limits import LIMITS
 from cluster.model.commands import CommandUnknown
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.structures.run_map import HIGHEST_OFFSET
@@ -35,16 +36,12 @@ from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
 from replication.machine.interface import NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, sorted_in_steps, unpack_rows
 
-POSITIONS_MAX = 500_000
-"""Maximum offsets (subscriptions x partitions) per coordinator partition. Commits that add more are rejected."""
 COMMIT_POSITIONS_MAX = 100_000
 """Maximum offsets per commit."""
 METADATA_BYTES_MAX = 4_096
 """Maximum metadata per offset."""
 COMMIT_METADATA_BYTES_MAX = 1 << 20
 """Maximum metadata per commit."""
-STORED_METADATA_BYTES_MAX = 16 << 20
-"""Maximum metadata per coordinator partition."""
 RETENTION_MS = 7 * 24 * 3_600_000
 """How long a group that only Kafka clients have committed to keeps its offsets without members or commits."""
 EXPIRY_INTERVAL_MS = 600_000
@@ -156,6 +153,7 @@ def _encode_commit(command: CommitOffsets) -> bytes:
             f"a commit of {len(positions)} positions is over the limit of {COMMIT_POSITIONS_MAX}; "
             "nothing was committed: commit fewer at once",
             limit=COMMIT_POSITIONS_MAX,
+            reason="offsets",
         )
     lowest = -(1 << 63) if command.annotations else 0
     for partition, offset in positions:
@@ -179,6 +177,7 @@ def _encode_annotations(command: CommitOffsets) -> bytes:
             f"the commit has {sum(sizes):,} bytes of metadata, and the limits are {METADATA_BYTES_MAX:,} per "
             f"offset and {COMMIT_METADATA_BYTES_MAX:,} per commit; nothing was committed: send less metadata",
             limit=METADATA_BYTES_MAX,
+            reason="offset_metadata",
         )
     return cbor2.dumps(command.annotations)
 
@@ -215,6 +214,9 @@ class _KafkaState:
 class OffsetStore:
     """One coordinator partition's offsets, as {subscription: {topic id: {partition: (offset, log time)}}}."""
 
+    limits = LIMITS
+    """Those of the command that is being applied."""
+
     def __init__(self) -> None:
         self._topics: dict[str, dict[int, dict[int, tuple[int, int]]]] = {}  # empty dicts are removed
         self._count = 0
@@ -248,7 +250,8 @@ class OffsetStore:
             self._forget(decoded.subscription, decoded.topic_id)
 
     def check_capacity(self, *commands: CommitOffsets) -> None:
-        """Raise LimitReached if the commits would exceed POSITIONS_MAX or STORED_METADATA_BYTES_MAX."""
+        """Raise LimitReached if the commits would store too many offsets or too much metadata."""
+        offsets_max, bytes_max = self.limits.offsets, self.limits.offset_metadata_bytes
         new = new_bytes = 0
         for command in commands:
             name, topic_id = command.subscription, command.topic_id
@@ -258,17 +261,19 @@ class OffsetStore:
                 if annotation[1]:
                     replaced = self.annotation(name, topic_id, number)
                     new_bytes += max(0, _size_bytes(annotation) - _size_bytes(replaced))
-        if new_bytes and self._metadata_bytes + new_bytes > STORED_METADATA_BYTES_MAX:
+        if new_bytes and self._metadata_bytes + new_bytes > bytes_max:
             raise LimitReached(
                 f"the coordinator stores {self._metadata_bytes:,} bytes of offset metadata and the limit is "
-                f"{STORED_METADATA_BYTES_MAX:,}; nothing was committed: delete groups that are no longer used",
-                limit=STORED_METADATA_BYTES_MAX,
+                f"{bytes_max:,}; nothing was committed: delete groups that are no longer used",
+                limit=bytes_max,
+                reason="offset_metadata",
             )
-        if self._count + new > POSITIONS_MAX:
+        if self._count + new > offsets_max:
             raise LimitReached(
-                f"the coordinator stores {self._count} positions and the limit is {POSITIONS_MAX}; "
+                f"the coordinator stores {self._count} positions and the limit is {offsets_max}; "
                 "nothing was committed: delete subscriptions that are no longer used",
-                limit=POSITIONS_MAX,
+                limit=offsets_max,
+                reason="offsets",
             )
 
     def _commit(self, command: CommitOffsets) -> None:

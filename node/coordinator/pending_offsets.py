@@ -130,6 +130,7 @@ class StagedOffsets:
                 f"too many offsets ({self._count:,}) are staged by open transactions; nothing was "
                 "committed: try again",
                 limit=STAGED_MAX,
+                reason="staged_offsets",
             )
 
     def settle(self, command: SettleOffsets) -> None:

@@ -53,7 +53,11 @@ class SeekWatchers:
         if found.seek_epoch != known_epoch or until_ns <= now_ns:
             promise.resolve(found)
         elif len(self._waiting) >= SEEK_WAITS_MAX:
-            promise.reject(LimitReached(f"{SEEK_WAITS_MAX:,} readers are already waiting; try again later"))
+            promise.reject(
+                LimitReached(
+                    f"{SEEK_WAITS_MAX:,} readers are already waiting; try again later", reason="seek_waits"
+                )
+            )
         else:
             self._number += 1
             self._waiting[self._number] = key, promise

@@ -62,6 +62,8 @@ class CommandReplica(Actor):
         self.failure = ""
         self.ready = False
         """Whether this replica is the leader and accepts commands."""
+        self.before_submit: Callable[[Any], Any] = lambda command: command
+        """Returns what is written to the log for a submitted command."""
         self._term = 0
         # (log index, promise, command) for each unapplied proposal of this term
         self._waiting: deque[tuple[int, Promise[Any], bytes]] = deque()
@@ -83,7 +85,7 @@ class CommandReplica(Actor):
                 )
             )
         else:
-            self.post((command, promise))
+            self.post((self.before_submit(command), promise))
         return promise
 
     @property

@@ -31,7 +31,7 @@ MUTANTS = (
         "a restored replica forgets what is not decided",
         (),
         "What a transaction has published before a snapshot counts with the snapshot.",
-        (edit(Transactions.restore, ("in rows\n", "in rows[:0]\n")),),
+        (edit(Transactions.restore, ("in rows:", "in rows[:0]:")),),
         Layer.QUEUES,
         workload="transactions",
     ),

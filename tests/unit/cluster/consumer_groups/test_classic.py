@@ -1,5 +1,6 @@
 import random
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -16,6 +17,8 @@ from cluster.consumer_groups.classic_commands import (
     encode_classic_command,
 )
 from cluster.consumer_groups.commands import JoinGroup, encode_group_command
+from cluster.consumer_groups.limits import LIMITS
+from node.coordinator import group_coordinator
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.offsets import CommitOffsets, encode_command
 from plait.wire.errors import LimitReached, PlaitError, StaleGeneration, WrongKind
@@ -115,7 +118,8 @@ def test_a_name_has_members_of_one_group_type():
 
 
 def test_the_group_that_has_been_empty_longest_makes_room(monkeypatch):
-    monkeypatch.setattr(classic, "CLASSIC_GROUPS_MAX", 2)
+    monkeypatch.setattr(classic, "EMPTY_GROUPS_KEPT_UNTIL", 2)
+    monkeypatch.setattr(group_coordinator, "LEVEL_6_LIMITS", replace(LIMITS, groups=2))
     state = new_state()
     apply(state, join("a", "x"))
     apply(state, join("a", "y"))
@@ -172,8 +176,9 @@ def check_invariants(group):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_replica_restored_from_snapshots_follows_random_commands(seed, monkeypatch):
-    for limit, value in (("GROUPS", 3), ("GROUP_MEMBERS", 4), ("MEMBERS", 7), ("BYTES", 700)):
-        monkeypatch.setattr(classic, f"CLASSIC_{limit}_MAX", value)
+    monkeypatch.setattr(classic, "EMPTY_GROUPS_KEPT_UNTIL", 3)
+    limits = replace(LIMITS, groups=3, group_members=4, members=7, classic_bytes=700)
+    monkeypatch.setattr(group_coordinator, "LEVEL_6_LIMITS", limits)
     rng, state, replica = random.Random(seed), new_state(), new_state()
     seen, before = Counter(), finish(state.snapshot())
     for step in range(1_500):

@@ -1,6 +1,6 @@
 """KIP-848 heartbeats on broker-assigned groups."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 import pytest
@@ -14,8 +14,10 @@ from cluster.consumer_groups.heartbeats import (
     encode_heartbeat,
     status_if_unchanged,
 )
+from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import GroupMembership
 from plait.wire.errors import LimitReached, StaleGeneration
+from replication.machine.interface import run_steps
 
 SIZES = {1: 5, 2: 5, 3: 1}
 
@@ -25,17 +27,17 @@ def send(groups, member, epoch, now_ms=1, **fields):
     if epoch == 0:
         fields = {"rebalance_ms": 1_000, "topics": [(1, SIZES[1])]} | fields
     heartbeat = decode_heartbeat(encode_heartbeat(Heartbeat("g", member, epoch, log_time_ms=now_ms, **fields)))
-    before, expected = groups.snapshot(), status_if_unchanged(groups, heartbeat)
+    before, expected = run_steps(groups.snapshot()), status_if_unchanged(groups, heartbeat)
     status, _ = apply_heartbeat(groups, heartbeat)
     if expected is not None:
-        assert (status, groups.snapshot()) == (expected, before)
+        assert (status, run_steps(groups.snapshot())) == (expected, before)
     return status
 
 
 def restored(groups):
     copy = GroupMembership()
-    copy.restore(groups.snapshot())
-    assert vars(copy) == vars(groups)
+    run_steps(copy.restore(run_steps(groups.snapshot())))
+    assert vars(copy) | {"_views": None} == vars(groups) | {"_views": None}
     return copy
 
 
@@ -113,12 +115,12 @@ def test_the_range_assignor_splits_equal_topics_alike():
 
 
 def test_subscriptions_are_bounded_and_leaving_frees_the_space(monkeypatch):
-    monkeypatch.setattr(membership, "KAFKA_PROFILES_BYTES_MAX", 150)
+    monkeypatch.setattr(membership.GroupMembership, "limits", replace(LIMITS, profiles_bytes=150))
     groups = GroupMembership()
     send(groups, "a", 0, regex="x" * 100)
-    before = groups.snapshot()
+    before = run_steps(groups.snapshot())
     with pytest.raises(LimitReached, match="bytes of subscriptions"):
         send(groups, "b", 0, regex="x" * 100)
-    assert groups.snapshot() == before
+    assert run_steps(groups.snapshot()) == before
     send(groups, "a", -1)
     assert send(groups, "b", 0, regex="x" * 100).partitions

@@ -6,14 +6,13 @@ acknowledges. The reference model sees only what the members see.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from cluster.consumer_groups import membership
 from cluster.consumer_groups.assignor import TopicPartition
 from cluster.consumer_groups.commands import (
     AcknowledgeAssignment,
@@ -25,9 +24,11 @@ from cluster.consumer_groups.commands import (
     decode_group_command,
     encode_group_command,
 )
+from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import Group, GroupMembership, MemberAssignment
 from cluster.model.commands import CommandUnknown
 from plait.wire.errors import LimitReached, StaleGeneration
+from replication.machine.interface import run_steps
 
 G = "billing"
 NAMES = ["ann", "ben", "cat", "dan"]
@@ -128,14 +129,12 @@ def test_assignment_follows_added_partitions_and_deleted_topics() -> None:
     assert machine.topics() == {2: 2}
 
 
-def test_members_and_groups_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_and_groups_are_bounded() -> None:
     machine = GroupMembership()
-    monkeypatch.setattr(membership, "GROUP_MEMBERS_MAX", 2)
-    monkeypatch.setattr(membership, "GROUPS_MAX", 1)
-    monkeypatch.setattr(membership, "GROUP_PARTITIONS_MAX", 6)
+    machine.limits = replace(LIMITS, native_group_members=2, groups=1, group_partitions=6)
     join(machine, "ann")
     join(machine, "ben")
-    before = machine.snapshot()
+    before = run_steps(machine.snapshot())
     for command in (
         JoinGroup(G, "cat", "", ((1, 4),), 1_000, 2),
         JoinGroup("other", "cat", "", ((1, 4),), 1_000, 2),
@@ -143,7 +142,7 @@ def test_members_and_groups_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     ):
         with pytest.raises(LimitReached):
             machine.join(command)
-    assert machine.snapshot() == before
+    assert run_steps(machine.snapshot()) == before
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.sampled_from("zyx"), st.sampled_from(NAMES)), max_size=30))
@@ -171,10 +170,10 @@ def test_restore_preserves_the_change_counter(
                     told.append(machine.remove_topic(topic))
         sizes[topic] += step == 4
         assert told[0] == told[1]
-        assert steady.snapshot() == reborn.snapshot()
+        assert run_steps(steady.snapshot()) == run_steps(reborn.snapshot())
         if stamp % 5 == 0:
             reborn = GroupMembership()
-            reborn.restore(steady.snapshot())
+            run_steps(reborn.restore(run_steps(steady.snapshot())))
 
 
 @pytest.mark.parametrize(
@@ -305,11 +304,27 @@ class Groups(RuleBasedStateMachine):
     @invariant()
     def a_snapshot_is_the_whole_of_it(self) -> None:
         reborn = GroupMembership()
-        reborn.restore(self.machine.snapshot())
-        assert reborn.snapshot() == self.machine.snapshot()
+        run_steps(reborn.restore(run_steps(self.machine.snapshot())))
+        assert run_steps(reborn.snapshot()) == run_steps(self.machine.snapshot())
         assert reborn.names() == self.machine.names()
         self.machine = reborn
 
 
 TestGroups = Groups.TestCase
 TestGroups.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+
+
+def test_snapshot_is_not_affected_by_changes_while_it_is_encoded() -> None:
+    machine = GroupMembership()
+    for name in "abcde":
+        for member in ("ann", "ben"):
+            machine.join(JoinGroup(name, member, "", ((ord(name), 2),), 1_000, 1))
+    expected, steps = run_steps(machine.snapshot()), machine.snapshot()
+    machine.join(JoinGroup("new", "ann", "", ((1, 2),), 1_000, 2))
+    machine.join(JoinGroup("a", "cat", "", ((1, 2),), 1_000, 2))
+    for member in ("ann", "ben"):
+        machine.leave(LeaveGroup("b", member, False, 2))
+    machine.acknowledge(AcknowledgeAssignment("c", "ann", machine.assigned("c", "ann").generation, 2))
+    machine.resize(PartitionsAdded(ord("d"), 3, 2))
+    machine.remove_topic(ord("e"))
+    assert run_steps(steps) == expected

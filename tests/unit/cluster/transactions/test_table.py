@@ -5,8 +5,11 @@ tests/unit/node/state/test_transactions_model.py covers its interaction with par
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from cluster.consumer_groups.limits import LIMITS
 from cluster.model.commands import CommandUnknown
 from cluster.transactions import table as transactions
 from cluster.transactions.commands import (
@@ -27,7 +30,7 @@ from cluster.transactions.table import (
     ProducerEpoch,
     TransactionTable,
 )
-from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, ProducerFenced, TransactionAborted
+from plait.wire.errors import LimitReached, OutcomeUnknown, ProducerFenced, TransactionAborted
 from replication.machine.interface import run_steps
 
 W = "worker"
@@ -161,13 +164,13 @@ def test_expired_id_gets_a_new_producer_and_late_requests_are_rejected(
 
 
 def test_a_transaction_has_a_bounded_number_of_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transactions, "TRANSACTION_GROUPS_MAX", 3)
+    monkeypatch.setattr(TransactionTable, "limits", replace(LIMITS, transaction_partitions=3))
     table = TransactionTable()
     made = begin(table)
     assert made is not None
     table.apply(JoinTransaction(W, *made, (1, 2, 3), 1))
     table.apply(JoinTransaction(W, *made, (3, 1), 1))
-    with pytest.raises(BadRequest):
+    with pytest.raises(LimitReached):
         table.apply(JoinTransaction(W, *made, (4,), 1))
 
 

@@ -1,14 +1,16 @@
 """Kafka clients' offset commands: metadata, deletion and expiry."""
 
 from contextlib import suppress
+from dataclasses import replace
 from random import Random
 
 import pytest
 
 from cluster.consumer_groups.classic_commands import Join, Leave, MemberProfile, NoteEmpty, encode_classic_command
 from cluster.consumer_groups.heartbeats import Heartbeat, encode_heartbeat
+from cluster.consumer_groups.limits import LIMITS
 from cluster.transactions.commands import OpenOffsets, SettleOffsets, StageGroupOffsets, encode_transaction_command
-from node.coordinator import offsets
+from node.coordinator import group_coordinator
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.group_offsets import (
     CommitGroupOffsets,
@@ -139,7 +141,7 @@ def test_the_offset_that_was_sent_last_wins_from_level_7(supersedes, expected):
 
 
 def test_a_commit_over_the_metadata_limit_stores_nothing(monkeypatch):
-    monkeypatch.setattr(offsets, "STORED_METADATA_BYTES_MAX", 10)
+    monkeypatch.setattr(group_coordinator, "LEVEL_6_LIMITS", replace(LIMITS, offset_metadata_bytes=10))
     state, rows = new_state(), [GroupOffset(topic, 0, 1, 0, "x" * 6) for topic in (1, 2)]
     with pytest.raises(LimitReached, match="metadata"):
         state.apply_command(1, commit("g", rows))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.consumer_groups.limits import LIMITS
 from node.coordinator import offsets
 from node.coordinator.offsets import (
     CommandUnknown,
@@ -105,7 +108,7 @@ def test_log_time_is_monotonic() -> None:
 
 @pytest.mark.parametrize(("partitions", "fits"), [(3, True), (4, True), (5, False)])
 def test_stored_offsets_are_limited(monkeypatch: pytest.MonkeyPatch, partitions: int, fits: bool) -> None:
-    monkeypatch.setattr(offsets, "POSITIONS_MAX", 4)
+    monkeypatch.setattr(offsets.OffsetStore, "limits", replace(LIMITS, offsets=4))
     commit = CommitOffsets("audit", 1, tuple((n, 0) for n in range(partitions)), 1)
     if fits:
         positions = positions_after(commit)
