@@ -8,13 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from hashlib import blake2b
+from typing import Any
 
-from msgspec import Struct, msgpack
+from msgspec import Raw, Struct, msgpack
 
 from node.strings.operations import Value
 
 BUCKETS = 1 << 16
 _decode = msgpack.Decoder(dict[str, Value]).decode
+_split = msgpack.Decoder(dict[str, Raw]).decode
+_decode_value = msgpack.Decoder(Value).decode
 _encode = msgpack.Encoder().encode
 
 
@@ -33,14 +36,15 @@ class StringIndex(Struct, array_like=True):
         return StringIndex(dict(self.buckets), dict(self.earliest_ms), dict(self.counts), self.size_bytes)
 
     def get(self, name: str) -> Value | None:
-        bucket = self.buckets.get(bucket_of(name))
-        return None if bucket is None else _decode(bucket).get(name)
+        bucket = self.buckets.get(bucket_of(name), b"")
+        found = _split(bucket).get(name) if bucket and name.encode() in bucket else None
+        return None if found is None else _decode_value(found)
 
     def put(self, name: str, value: Value | None) -> Value | None:
         """Store or remove a value, and return the previous one."""
         number = bucket_of(name)
-        values = self.bucket(number)
-        previous = values.pop(name, None)
+        values: dict[str, Any] = _split(self.buckets[number]) if number in self.buckets else {}
+        previous = _decode_value(values.pop(name)) if name in values else None
         if value is not None:
             values[name] = value
             if (deadline_ms := value.deadline_ms) is not None:
@@ -75,7 +79,7 @@ class StringIndex(Struct, array_like=True):
             database = database_of(name)
             self.counts[database] = self.counts.get(database, 0) + change
 
-    def _store(self, number: int, values: dict[str, Value]) -> None:
+    def _store(self, number: int, values: dict[str, Any]) -> None:
         if values:
             self.buckets[number] = bytes(memoryview(_encode(values)))  # the encoder's result has spare capacity
         else:

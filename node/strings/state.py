@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from functools import partial
+from io import BytesIO
 from itertools import islice
 from math import inf
 from struct import Struct
@@ -243,8 +244,9 @@ class StringState:
         new.pinned = OrderedDict((offset, tuple(pin)) for offset, pin in pinned)
         new._live.fill(Ranges(unpack(live)))
         new._results = RequestResults.restored(results)
-        for chunk in chunks:
-            new.index.buckets.update(msgpack.decode(chunk))
+        for sizes in chunks:
+            data = BytesIO(next(chunks))
+            new.index.buckets.update({number: data.read(size) for number, size in msgpack.decode(sizes).items()})
             yield
         return partial(vars(self).update, vars(new))
 
@@ -253,12 +255,14 @@ _SIZE = Struct("<I")
 
 
 def _encode_snapshot(head: bytes, buckets: dict[int, bytes]) -> Steps[bytes]:
-    encoded, items = bytearray(SNAPSHOT_MAGIC + _SIZE.pack(len(head)) + head), iter(buckets.items())
+    """Write chunks with their lengths: the head, then in turn the sizes of some buckets and their contents."""
+    parts, items = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head], iter(buckets.items())
     while chunk := dict(islice(items, BUCKETS_PER_STEP)):
-        data = msgpack.encode(chunk)
-        encoded += _SIZE.pack(len(data)) + data
+        sizes = msgpack.encode({number: len(bucket) for number, bucket in chunk.items()})
+        parts += _SIZE.pack(len(sizes)), sizes
+        parts += _SIZE.pack(sum(map(len, chunk.values()))), *chunk.values()
         yield
-    return bytes(encoded)
+    return b"".join(parts)
 
 
 def _chunks(data: memoryview) -> Iterator[memoryview]:
