@@ -164,11 +164,10 @@ class RunMap(Generic[V]):
         """Like `edges`, which is quick afterwards: only blocks that have changed are scanned again."""
         edges, cached, self._edges = array("q"), self._edges, {}
         inside = False
-        for keys, values in zip(self._keys, self._values, strict=True):
+        for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
             found = cached.get(id(keys))
             if found is None:
-                is_gap = list(map(is_, values, repeat(None)))
-                found = keys, array("q", compress(keys[1:], map(ne, is_gap, is_gap[1:])))
+                found = keys, _inner_edges(keys, values) if gaps else array("q")
                 yield
             self._edges[id(keys)] = found
             if (values[0] is None) is inside:
@@ -392,6 +391,15 @@ class RunMap(Generic[V]):
         gaps = values.count(None)
         self._gaps.insert(block + 1, self._gaps[block] - gaps)
         self._gaps[block] = gaps
+
+
+def _inner_edges(keys: list[int], values: list[V | None]) -> array[int]:
+    """Return the boundaries after a block's first at which a range with a value begins or ends."""
+    alternate = values[values[0] is not None :: 2]
+    if alternate.count(None) == len(alternate):  # every run stands alone, since two gaps are never adjacent
+        return array("q", keys[1:])
+    is_gap = list(map(is_, values, repeat(None)))
+    return array("q", compress(keys[1:], map(ne, is_gap, is_gap[1:])))
 
 
 def unpack_runs(data: bytes) -> Iterator[tuple[int, int, int]]:
