@@ -19,8 +19,7 @@ from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
 from gateways.amqp.tables import Timestamp
 from node.broker import QueueStatus
-from plait.wire import Buffer
-from plait.wire.batch import Record, checked_records, decompress_body, read_header
+from plait.wire.batch import Record, checked_records, read_header, sections
 from plait.wire.errors import NotFound, OffsetOutOfRange, PermissionDenied, PlaitError
 from plait.wire.pinning import PinnedName
 from plait.wire.queue_arguments import interval_ms
@@ -120,21 +119,17 @@ class StreamConsumer(Consumer):
             await env.clock.sleep_until(env.clock.monotonic_ns() + RETRY_MS * 1_000_000)
             return offset
         for batch in fetched.batches:
-            records = await self._records_of(batch)
-            while True:
-                await self._wait_for_room()
-                if not self._write_some(partition, records, offset):
-                    break
+            header = read_header(batch)
+            decode, left = partial(next, sections(batch, header)), 0 if header.is_control else header.count
+            while left > 0:
+                is_plain = header.compression == "none"
+                body, section = decode() if is_plain else await env.tasks.offload(THREAD_QUEUE, decode)
+                records, left = checked_records(body, section), left - section.count
+                while True:
+                    await self._wait_for_room()
+                    if not self._write_some(partition, records, offset):
+                        break
         return fetched.next_offset
-
-    async def _records_of(self, batch: Buffer) -> Iterator[Record]:
-        header = read_header(batch)
-        if header.is_control:
-            return iter(())
-        decompress = partial(decompress_body, batch, header)
-        offload = self.channel.session.env.tasks.offload
-        body = decompress() if header.compression == "none" else await offload(THREAD_QUEUE, decompress)
-        return checked_records(body, header)
 
     async def _wait_for_room(self) -> None:
         await trio.lowlevel.checkpoint()
