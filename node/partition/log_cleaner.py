@@ -8,6 +8,7 @@ where the last pass ended. The work is throttled and runs in a thread, for one p
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from heapq import nlargest
@@ -22,13 +23,13 @@ from node.partition.context import PartitionContext
 from node.partition.kafka_segments import KafkaSegments
 from node.partition.mailbox import Submit
 from node.partition.retention import trim_steps
-from node.records.decompress import DECODED_BYTES_MAX
 from node.records.entries import Command, batch_of
 from node.records.rewrite import shrink_entry
 from node.state.compaction import GAPS_MAX, pack_ranges
 from node.state.machine import PartitionState
 from node.structures.ranges import Range, extend, intersect, normalize
-from plait.wire.batch import Record, checked_records, decompress_body, read_header
+from plait.wire import Buffer
+from plait.wire.batch import BatchHeader, Record, checked_records, read_header, sections
 from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
 from replication.machine.interface import Entry
 from replication.runtime.actor import Promise
@@ -136,11 +137,7 @@ def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
         header = read_header(batch)
         if header.is_control:
             continue
-        try:
-            records = list(checked_records(decompress_body(batch, header, DECODED_BYTES_MAX), header))
-        except BatchInvalid:  # keep an undecodable batch; leave the error to the consumer
-            continue
-        for record in records:
+        for record in _readable_records(batch, header):
             offset = record.offset
             if offset >= before:
                 return
@@ -150,6 +147,13 @@ def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
                 key_hash = new_hash()
                 key_hash.update(record.key)
                 yield record, key_hash.digest()
+
+
+def _readable_records(batch: Buffer, header: BatchHeader) -> Iterator[Record]:
+    """Yield a batch's records. An undecodable section is kept, and its error left to the consumer."""
+    with suppress(BatchInvalid):
+        for body, section in sections(batch, header):
+            yield from list(checked_records(body, section))
 
 
 class LogCleaner:
