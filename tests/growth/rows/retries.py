@@ -6,6 +6,7 @@ from struct import pack
 
 import plait
 from tests.chaos.boxes import CLOCKS
+from tests.integration.amqp.broker import wait_until
 
 SIZE = 1_000_000
 DELAY_S = 3_600
@@ -23,7 +24,9 @@ def crash_and_skip_the_delay(broker):
     offset = broker.log.with_name("clock")
     offset.write_bytes(pack("<q", 2 * DELAY_S * 10**9))
     broker._env |= {"CHAOS_CLOCK": str(offset), "PYTHONPATH": f"{broker._env['PYTHONPATH']}{os.pathsep}{CLOCKS}"}
-    broker.start()
+    broker.spawn()
+    wait_until(lambda: broker._ready_file.exists() or not broker.alive, timeout_s=600)
+    broker.wait_ready()
 
 
 async def consume(address, expected, is_retried):

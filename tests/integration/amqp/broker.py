@@ -20,9 +20,9 @@ ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 30.0
 
 
-def wait_until(condition):
+def wait_until(condition, timeout_s=WAIT_S):
     """Poll until `condition` returns a true value, and return that value."""
-    deadline_s = time.monotonic() + WAIT_S
+    deadline_s = time.monotonic() + timeout_s
     while not (result := condition()):
         assert time.monotonic() < deadline_s, "the condition never became true"
         time.sleep(0.01)
