@@ -39,7 +39,7 @@ Rest = tuple[Iterator[Section], int, int]
 class DecodedBatch:
     """A decompressed batch, or one section of it, whose records can be sliced by offset."""
 
-    __slots__ = ("_rest", "base_offset", "body", "deltas", "first", "header", "last", "starts", "weight")
+    __slots__ = ("_rest", "base_offset", "body", "deltas", "first", "header", "last", "source", "starts", "weight")
 
     def __init__(
         self, entry: Entry, offset: int = 0, max_bytes: int = DECODED_BYTES_MAX, rest: Rest | None = None
@@ -74,6 +74,8 @@ class DecodedBatch:
         """Offset deltas of the records if they are not all those of the published batch, otherwise None."""
         self.weight = len(self.body) if section is self.header else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
         """What it counts toward CACHED_BYTES_MAX."""
+        self.source = None if section is self.header else (entry.index, entry.term)
+        """The log position of a section's batch, until that batch has been read to its end."""
 
     def take_rest(self, entry: Entry, offset: int) -> Rest | None:
         """Hand over the decoder, if it has yet to reach `offset` of `entry`."""
@@ -84,6 +86,8 @@ class DecodedBatch:
 
     def run(self, first: int, last: int) -> RecordRun | None:
         """Return the records first..last, stopping at any removed record. Return None if `first` was removed."""
+        if self.source is not None and self._rest is None and last >= self.last:
+            self.source = None
         deltas, at, until = self.deltas, first - self.base_offset, last - self.base_offset
         if deltas is None:
             return run_of(self.header, self.body, self.starts, at, until)
@@ -108,6 +112,7 @@ class RecordCache:
         self._decoded: dict[int, DecodedBatch] = {}  # by first offset, least recently used first
         self._decoded_bytes = 0
         self._current: DecodedBatch | None = None  # the most recently used batch
+        self._unfinished: DecodedBatch | None = None  # the section that was being read at the last `clear`
         self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
         self._warm: list[Entry] = []
         self._warm_offsets: list[int] = []
@@ -197,6 +202,9 @@ class RecordCache:
         return batch.run(offset, offset) is not None
 
     def clear(self) -> None:
+        """Forget everything but a section that is being read, since starting over would take quadratic time."""
+        current = self._current
+        self._unfinished = current if current is not None and current.source is not None else None
         self._decoded.clear()
         self._decoded_bytes, self._current, self._invalid = 0, None, None
         self._warm, self._warm_offsets = [], []
@@ -210,6 +218,9 @@ class RecordCache:
 
     def _decode(self, entry: Entry, offset: int) -> DecodedBatch | None:
         """Return an entry's records around `offset`, or None if decoding needs a thread. Raises BatchInvalid."""
+        if self._unfinished is not None and self._unfinished.source == (entry.index, entry.term):
+            self._touch(self._unfinished)
+            self._unfinished = None
         batch = self._decoded.get(entry.base_offset)
         if batch is None or batch.last < offset:
             later = self._decoded.values() if offset > entry.base_offset else ()  # a later section of the batch

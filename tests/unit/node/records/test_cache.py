@@ -13,7 +13,7 @@ from node.records import decompress
 from node.records.cache import RecordCache
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.entries import KIND_BATCH
-from plait.wire.batch import iterate_run
+from plait.wire.batch import iterate_run, sections
 from plait.wire.errors import BatchInvalid, StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
@@ -154,3 +154,24 @@ async def test_decode_error_in_a_thread_reaches_the_caller() -> None:
     with pytest.raises(BatchInvalid):
         source.runs(0, 3)
     assert threads.works == 1
+
+
+async def test_sequential_reader_decompresses_a_large_batch_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("plait.wire.records.SECTION_BYTES", 100_000)
+    expected = [b"%d" % offset * 20_000 for offset in range(60)]
+    log = MemoryLog([batch_entry(1, 0, *expected, compression="snappy")])
+    limits: list[int] = []
+
+    class Threads:
+        async def offload(self, _: str, work: Callable[[], T]) -> T:
+            return work()
+
+    monkeypatch.setattr(source_module, "sections", lambda *args: limits.append(args[2]) or sections(*args))
+    source = RecordCache(cast(GroupLog, log), cast(Any, Threads()))
+    for offset, value in enumerate(expected):
+        await source.load(offset)
+        assert values(source, offset, offset)[0] == [value]
+        source.clear()  # as the leader does every few seconds
+    assert limits.count(decompress.DECODED_BYTES_MAX) == 1
+    log.entries[:] = [batch_entry(2, 0, b"new")]
+    assert values(source, 0, 0)[0] == [b"new"]
