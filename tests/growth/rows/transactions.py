@@ -7,7 +7,7 @@ from tests.integration.kafka.test_transactions import read
 
 SIZE = 500_000
 SDK_SHARE = 5
-"""The SDK sends only full batches early, so it reaches as many ranges by differing delivery options and acks."""
+"""The SDK sends only full batches early, so it gets its ranges from messages with differing delivery options."""
 
 
 def run(meter, size):

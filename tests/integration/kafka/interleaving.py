@@ -5,11 +5,10 @@ from gateways.kafka.schemas.produce import PRODUCE
 from plait.wire.batch import encode_batch
 from plait.wire.header import transactional
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.test_produce import request, result
 from tests.integration.kafka.test_transactions import RawProducer
 
 FLINK_TIMEOUT_MS = 3_600_000
-TURNS_IN_FLIGHT = 200
+TURNS_PER_REQUEST = 100
 
 
 class Writers:
@@ -24,21 +23,24 @@ class Writers:
 
     def take_turns(self, leader, turns):
         with leader.raw() as raw:
-            for start in range(0, turns, TURNS_IN_FLIGHT):
-                part = range(start, min(turns, start + TURNS_IN_FLIGHT))
-                for turn in part:
-                    for number, producer in enumerate(self._producers):
-                        value = b"%d:%d" % (number, turn)
-                        batch = encode_batch([value], 1_000, base_sequence=turn, **producer.held)
-                        raw.send(PRODUCE, 9, **request(self._topic, bytes(transactional(batch))))
-                for _ in range(2 * len(part)):
-                    assert not (found := result(raw.receive(PRODUCE, 9))).error_code, found
+            for start in range(0, turns, TURNS_PER_REQUEST):
+                part = range(start, min(turns, start + TURNS_PER_REQUEST))
+                batches = [
+                    {"index": 0, "records": self._batch(number, turn)} for turn in part for number in (0, 1)
+                ]
+                topics = [{"name": self._topic, "partition_data": batches}]
+                (response,) = raw.call(PRODUCE, 9, acks=-1, timeout_ms=25_000, topic_data=topics).responses
+                assert {each.error_code for each in response.partition_responses} == {Code.NONE}, response
 
     def end(self, number, committed):
         """End a writer's transaction, and wait until the partition has applied that."""
         producer = self._producers[number]
         self._at_coordinator(producer, lambda each: each.end(committed) == Code.NONE)
         self._at_coordinator(producer, lambda each: each.describe().transaction_state.startswith("Complete"))
+
+    def _batch(self, number, turn):
+        held = self._producers[number].held
+        return bytes(transactional(encode_batch([b"%d:%d" % (number, turn)], 1_000, base_sequence=turn, **held)))
 
     def _at_coordinator(self, producer, succeeds):
         def attempt(node):
