@@ -397,10 +397,13 @@ class Catalogue:
         return topic
 
     def _resize(self, command: ResizeTopic) -> Topic:
+        needed = feature_of(command)
+        check_features(needed, self.features_supported)
         topic, settings = self._topics.check_resize(command)
         if settings == topic.settings:
             return topic
         self._bump_version(command.log_time_ms)
+        self.features_used = max(self.features_used, needed)
         groups = self._new_groups(settings.partitions - len(topic.groups), settings, command.avoid)
         return self._topics.update(topic, settings, groups)
 

@@ -30,7 +30,7 @@ from cluster.model.subscription_commands import (
     Subscribe,
     SubscriptionCommand,
 )
-from cluster.model.topic_settings import feature_of_settings
+from cluster.model.topic_settings import feature_of_partitions, feature_of_settings
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
@@ -288,6 +288,8 @@ def _feature_of_kind(command: Command) -> int:
         *command.reset,
     ):
         return PARITY_FEATURE
+    if isinstance(command, ResizeTopic):
+        return feature_of_partitions(command.partitions)
     if isinstance(command, MoveStrings):
         return PARITY_FEATURE
     if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):

@@ -17,6 +17,7 @@ from cluster.model.features import (
     ATTRIBUTES_FEATURE,
     EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,
+    PARITY_FEATURE,
 )
 from cluster.model.names import check_queue_name
 from plait.wire.delivery import PRIORITY_MAX
@@ -42,8 +43,9 @@ CLEANUPS: tuple[Cleanup, ...] = ("delete", "compact", "compact,delete")
 Timestamps = Literal["create", "append"]
 TIMESTAMPS: tuple[Timestamps, ...] = ("create", "append")
 
-PARTITIONS_MAX = 1_024
-"""Maximum partitions per topic or queue."""
+PARTITIONS_MAX = 4_096
+"""Maximum partitions per topic or queue. Each is a Raft group, and a node opens those of a new topic together."""
+LEVEL_6_PARTITIONS_MAX = 1_024
 REPLICAS_MAX = 7
 """Maximum replication factor. Must not exceed the placement package's `INITIAL_REPLICAS_MAX`."""
 RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
@@ -380,7 +382,13 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
     """Return the feature level required to create a topic or queue with these settings."""
     known = fields(_CLASSES[kind]) if kind in KINDS else ()
-    return max((each.metadata["since"] for each in known if each.name in mapping), default=FIRST_FEATURE)
+    levels = [each.metadata["since"] for each in known if each.name in mapping]
+    return max([feature_of_partitions(mapping.get("partitions")), *levels])
+
+
+def feature_of_partitions(count: object) -> int:
+    is_new = isinstance(count, int) and LEVEL_6_PARTITIONS_MAX < count <= PARTITIONS_MAX
+    return PARITY_FEATURE if is_new else FIRST_FEATURE
 
 
 def record_limit_bytes(settings: Settings, broker_limit_bytes: int) -> int:

@@ -98,7 +98,7 @@ def test_create_grow_and_delete(admin, name):
 @pytest.mark.parametrize(
     ("options", "code"),
     [
-        ({"num_partitions": 1_025}, Code.INVALID_PARTITIONS),
+        ({"num_partitions": 4_097}, Code.INVALID_PARTITIONS),
         ({"replication_factor": 3}, Code.INVALID_REPLICATION_FACTOR),
         ({"replica_assignment": [[7]]}, Code.INVALID_REPLICA_ASSIGNMENT),
         ({"config": {"retention.msec": "1"}}, Code.INVALID_CONFIG),

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, feature_of
+from cluster.model.commands import ChangeTopic, ChangeTopicIf, Command, CreateTopic, ResizeTopic, feature_of
+from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
@@ -96,3 +97,17 @@ def test_conditional_changes_lose_no_update() -> None:
 )
 def test_max_age_and_conditional_changes_require_level_six(command: ChangeTopic) -> None:
     assert feature_of(command) == 6
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        CreateTopic("topic", "wide", {"partitions": 1_025}, 5),
+        ResizeTopic("orders", 1_025, 0, 5),
+        ChangeClusterSettings({"max_transaction_timeout_ms": 60_000}, [], 5),
+    ],
+)
+def test_values_that_releases_refuse_require_level_7(command: Command) -> None:
+    harness = CatalogueHarness()
+    harness.value(CreateTopic("queue", "orders", {}, 4))
+    assert "level 7" in harness.refused(command, errors.Unavailable).message
