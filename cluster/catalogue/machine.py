@@ -43,7 +43,13 @@ from cluster.model.definition_commands import (
     Definition,
     DeleteVirtualHost,
 )
-from cluster.model.features import ACCOUNTING_FEATURE, ACTIVATION_FEATURE, FIRST_FEATURE, check_features
+from cluster.model.features import (
+    ACCOUNTING_FEATURE,
+    ACTIVATION_FEATURE,
+    FIRST_FEATURE,
+    PARITY_FEATURE,
+    check_features,
+)
 from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -446,7 +452,8 @@ class Catalogue:
         """Apply a subscription command. Return the topic if its subscriptions changed."""
         needed = feature_of(command)
         check_features(needed, self.features_supported)
-        topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live)
+        has_parity = self.features >= PARITY_FEATURE
+        topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_parity)
         if topic_id:
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)

@@ -32,8 +32,9 @@ from cluster.model.subscription_settings import (
 )
 from plait.wire.errors import LimitReached, NotFound, SettingInvalid, WrongKind
 
-SUBSCRIPTIONS_TOPIC_MAX = 200
-"""Maximum shared subscriptions per topic."""
+SUBSCRIPTIONS_TOPIC_MAX = 2_000
+"""Maximum shared subscriptions per topic. A partition visits all of them in each turn."""
+LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX = 200
 SUBSCRIPTIONS_MAX = 50_000
 """Maximum shared subscriptions per cluster."""
 EPHEMERAL_CONSUMERS_MAX = 10_000
@@ -112,14 +113,14 @@ class Subscriptions:
             if not any(map(is_live, each.consumers)):
                 yield each
 
-    def apply(self, command: SubscriptionCommand, version: int, is_live: IsLive) -> int:
+    def apply(self, command: SubscriptionCommand, version: int, is_live: IsLive, has_parity: bool) -> int:
         """Apply a command and return the affected topic's id, or 0 if nothing changed.
 
         `version` is the catalogue version after the change. A PlaitError leaves the state unchanged.
         """
         match command:
             case Subscribe():
-                return self._subscribe(command, version)
+                return self._subscribe(command, version, has_parity)
             case ChangeSubscription():
                 return self._change(command, version)
             case Unsubscribe(topic, name):
@@ -144,7 +145,7 @@ class Subscriptions:
             self._ephemeral.pop(each.subscription_id, None)
             self._dead_letters.remove(each.subscription_id)
 
-    def _subscribe(self, command: Subscribe, version: int) -> int:
+    def _subscribe(self, command: Subscribe, version: int, has_parity: bool) -> int:
         topic = self._topic(command.topic)
         check_subscription_name(command.name)
         existing = self.get(topic.topic_id, command.name)
@@ -153,9 +154,10 @@ class Subscriptions:
             return 0
         settings = subscription_settings_from(command.settings)
         _check_dead_letter(topic.name, settings)
-        if len(self.of_topic(topic.topic_id)) >= SUBSCRIPTIONS_TOPIC_MAX or len(self._by_id) >= SUBSCRIPTIONS_MAX:
+        topic_max = SUBSCRIPTIONS_TOPIC_MAX if has_parity else LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX
+        if len(self.of_topic(topic.topic_id)) >= topic_max or len(self._by_id) >= SUBSCRIPTIONS_MAX:
             raise LimitReached(
-                f"{command.name} was not created: a topic has at most {SUBSCRIPTIONS_TOPIC_MAX} shared "
+                f"{command.name} was not created: a topic has at most {topic_max:,} shared "
                 f"subscriptions and a cluster {SUBSCRIPTIONS_MAX:,}; delete some first",
                 reason="subscriptions",
             )

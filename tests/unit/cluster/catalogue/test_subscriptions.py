@@ -8,7 +8,15 @@ import pytest
 from cluster.catalogue import machine as c
 from cluster.catalogue import subscriptions
 from cluster.catalogue.subscriptions import Subscription
-from cluster.model.commands import CreateTopic, DeleteTopic, RegisterNode, ResizeTopic, SetLiveness, feature_of
+from cluster.model.commands import (
+    ActivateFeatures,
+    CreateTopic,
+    DeleteTopic,
+    RegisterNode,
+    ResizeTopic,
+    SetLiveness,
+    feature_of,
+)
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, FEATURES
 from cluster.model.subscription_commands import (
     ExpireSubscription,
@@ -136,9 +144,13 @@ def test_consumers_of_dead_or_restarted_nodes_do_not_keep_a_subscription(harness
 
 
 def test_subscription_limits_are_enforced(harness: CatalogueHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(subscriptions, "SUBSCRIPTIONS_TOPIC_MAX", 1)
+    monkeypatch.setattr(subscriptions, "LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX", 1)
+    monkeypatch.setattr(subscriptions, "SUBSCRIPTIONS_TOPIC_MAX", 2)
     harness.value(Subscribe("events", "one", {}, 5))
     harness.refused(Subscribe("events", "two", {}, 5), errors.LimitReached)
+    harness.do(ActivateFeatures(FEATURES, 5))
+    harness.value(Subscribe("events", "two", {}, 5))
+    harness.refused(Subscribe("events", "three", {}, 5), errors.LimitReached)
 
 
 def test_snapshot_keeps_old_format_without_subscriptions(harness: CatalogueHarness) -> None:
