@@ -7,7 +7,10 @@ log time and each record's offset, so other topics pay nothing.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from functools import lru_cache
+from itertools import accumulate
 from typing import NamedTuple
 
 import cbor2
@@ -110,33 +113,35 @@ def implicit_id(log_time_ms: int, offset: int) -> int:
 class BatchIds:
     """The IDs of one batch entry's offsets, including those of removed records."""
 
-    __slots__ = ("_base_offset", "_runs")
+    __slots__ = ("_base_offset", "_first_ids", "_starts")
 
     def __init__(self, entry: Entry) -> None:
         self._base_offset = entry.base_offset
-        self._runs: Sequence[Sequence[int]]
         if stamp := read_stamp(entry.payload):
-            self._runs = cbor2.loads(stamp)[0]
+            self._first_ids, self._starts = _runs_of(bytes(stamp))
         else:
-            first_id = implicit_id(read_envelope(entry.payload).log_time_ms, entry.base_offset)
-            self._runs = [(first_id, entry.record_count)]
+            self._first_ids = [implicit_id(read_envelope(entry.payload).log_time_ms, entry.base_offset)]
+            self._starts = [0, entry.record_count]
 
     def between(self, first: int, last: int) -> list[int]:
         """Return the IDs of the offsets first..last."""
         ids: list[int] = []
-        offset = self._base_offset
-        for first_id, count in self._runs:
-            ids += range(first_id + max(0, first - offset), first_id + min(count, last + 1 - offset))
-            offset += count
-            if offset > last:
-                break
+        starts, low, stop = self._starts, first - self._base_offset, last + 1 - self._base_offset
+        for at in range(max(0, bisect_right(starts, low) - 1), min(bisect_left(starts, stop), len(starts) - 1)):
+            shift = self._first_ids[at] - starts[at]
+            ids += range(shift + max(low, starts[at]), shift + min(stop, starts[at + 1]))
         return ids
 
     def seek(self, target: int) -> int:
         """Return the first offset whose ID is at least `target`, or the offset after the batch."""
-        offset = self._base_offset
-        for first_id, count in self._runs:
-            if target < first_id + count:
-                return offset + max(0, target - first_id)
-            offset += count
-        return offset
+        at = bisect_right(self._first_ids, target) - 1
+        if at < 0:
+            return self._base_offset
+        return self._base_offset + min(self._starts[at] + target - self._first_ids[at], self._starts[at + 1])
+
+
+@lru_cache(maxsize=4)  # a command with many IDs searches the same batch for each
+def _runs_of(stamp: bytes) -> tuple[list[int], list[int]]:
+    """Return the first ID of each run, and the position in the batch of each run and of the end."""
+    runs = cbor2.loads(stamp)[0]
+    return [first_id for first_id, _ in runs], [0, *accumulate(count for _, count in runs)]
