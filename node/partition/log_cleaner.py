@@ -39,7 +39,7 @@ _logger = structlog.get_logger("plait.compaction")
 
 THREAD_QUEUE = "cleaning"
 KEYS_MAX = 5_000_000
-"""Maximum keys in a compaction pass's offset map, about 28 bytes each. Later records wait for the next pass."""
+"""Maximum keys in a compaction pass's offset map, about 35 bytes each. Later records wait for the next pass."""
 CHUNK_BYTES = 256 * 1024
 """Log bytes that compaction reads per step."""
 WORK_PERCENT = 25
@@ -83,7 +83,7 @@ class SweepResult(NamedTuple):
 class OffsetMap:
     """The newest offset of each key, up to a bounded number of keys.
 
-    Each bucket is a byte string of (digest, offset) entries. That takes a fifth of a dict's memory, and neither
+    Each bucket is a byte string of (digest, offset) entries. That takes a quarter of a dict's memory, and neither
     growing nor freeing it blocks the event loop for long.
     """
 
