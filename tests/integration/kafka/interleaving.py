@@ -25,9 +25,8 @@ class Writers:
         with leader.raw() as raw:
             for start in range(0, turns, TURNS_PER_REQUEST):
                 part = range(start, min(turns, start + TURNS_PER_REQUEST))
-                batches = [
-                    {"index": 0, "records": self._batch(number, turn)} for turn in part for number in (0, 1)
-                ]
+                records = (self._batch(number, turn) for turn in part for number in (0, 1))
+                batches = [{"index": 0, "records": each} for each in records]
                 topics = [{"name": self._topic, "partition_data": batches}]
                 (response,) = raw.call(PRODUCE, 9, acks=-1, timeout_ms=25_000, topic_data=topics).responses
                 assert {each.error_code for each in response.partition_responses} == {Code.NONE}, response

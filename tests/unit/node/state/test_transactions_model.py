@@ -127,7 +127,7 @@ class World(RuleBasedStateMachine):
             assert self.table.get(client.name).state != 0 or client is not self.newest(client.name)  # type: ignore[union-attr]
             return
         until_ms = self.table.get(client.name).until_ms  # type: ignore[union-attr]
-        command = [Command.BEGIN_TRANSACTION, client.producer_id, client.epoch, until_ms]
+        command = [Command.BEGIN_TRANSACTION, client.producer_id, client.epoch, until_ms, client.epoch % 2 == 0]
         if arrives:
             if (error := self.send(number, command)) is None:
                 client.joined.add(number)
