@@ -48,6 +48,8 @@ cluster set moves=9
 cluster status
 node activate 1"""
 
+UNRELEASED_SETTINGS = {"max_transaction_timeout_ms"}
+
 
 def cli(address: str, namespace: str, command: str) -> dict:
     """Run a command with `--json` and return its exit code and the documents that it printed."""
@@ -75,6 +77,8 @@ def stored_state(address: str, namespace: str) -> dict:
             commands.append(f"queue peek {each.name}" if each.kind == "queue" else f"consume {each.name}")
         state["descriptions"] = {name: client.describe(name).details for name in ("jobs", "events")}
     state |= {command: cli(address, namespace, command) for command in commands}
+    (settings,) = state["cluster settings"]["output"]
+    settings[:] = [each for each in settings if each["name"] not in UNRELEASED_SETTINGS]
     state["consume resized"]["output"].sort(key=lambda message: message["partition"])  # they arrive in any order
     return state
 
