@@ -119,7 +119,7 @@ class Partition(Actor):
         self.subscription_sync = SubscriptionSync(
             context, topic, number, self.state, log, self.dispatcher, self.publishes.traffic, self.post_or_reject
         )
-        self.cleaner = LogCleaner(self.name, self.state, log, context, post, self.schedule_turn)
+        self.cleaner = LogCleaner(self.name, self.state, log, context, self.limits, post, self.schedule_turn)
         self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(context, self.state, log)

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from cluster.admission.limit_log import LimitLog
 from cluster.model.features import PARITY_FEATURE
 from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
@@ -38,6 +39,7 @@ from replication.storage.log import GroupLog
 _logger = structlog.get_logger("plait.compaction")
 
 THREAD_QUEUE = "cleaning"
+GAPS_LIMIT = "compaction_gaps"
 KEYS_MAX = 5_000_000
 """Maximum keys in a compaction pass's offset map, about 35 bytes each. Later records wait for the next pass."""
 CHUNK_BYTES = 256 * 1024
@@ -165,6 +167,7 @@ class LogCleaner:
         state: PartitionState,
         log: GroupLog,
         context: PartitionContext,
+        limits: LimitLog,
         post: Callable[[Submit], None],
         done: Callable[[], None],
     ) -> None:
@@ -178,6 +181,7 @@ class LogCleaner:
         self._clock = context.clock
         self._lock = context.compaction_lock
         self._features = context.features
+        self._limits = limits
         self._post = post
         self._done = done
         self._term = 0
@@ -193,7 +197,8 @@ class LogCleaner:
         before = self._compacts
         self._settings = settings if isinstance(settings, TopicSettings) else TopicSettings()
         self._rules = segment_rules(settings)
-        if self._compacts and not before:
+        if self._compacts != before:
+            self._limits.resumed(GAPS_LIMIT)
             self._not_before_ms = 0
         return self._compacts
 
@@ -204,6 +209,7 @@ class LogCleaner:
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
+        self._limits.resumed(GAPS_LIMIT)
         self._tombstones_removed_before = self._not_before_ms = 0
         if self._submitted is not None:
             self._submitted.reject(NotLeader(f"this node is no longer the leader of {self._name}"))
@@ -311,7 +317,9 @@ class LogCleaner:
                 await self._submit(term, pass_settings, [Command.COMPACT, pack_ranges(removable), *lift_limit])
         if skipped:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
+            self._limits.paused(GAPS_LIMIT, f"compaction stops at {GAPS_MAX:,} gaps until every node is upgraded")
             return False
+        self._limits.resumed(GAPS_LIMIT)
         await self._submit(term, pass_settings, [Command.COMPACTED, until, tombstones, expired_before_ms])
         self._tombstones_removed_before = expired_before
         await self._trim_to_size(term, pass_settings, until)

@@ -11,6 +11,7 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
+from cluster.admission.limit_log import LimitCounts, LimitLog
 from cluster.model.features import PARITY_FEATURE
 from cluster.model.topic_settings import TopicSettings
 from node.partition import log_cleaner as cleaning
@@ -61,7 +62,9 @@ class World:
         self.context = Context(environment.tasks, environment.clock)
         context = cast(PartitionContext, self.context)
         log = cast(GroupLog, self.log)
-        self.cleaner = LogCleaner("prices/0", self.state, log, context, self.take, lambda: self._done.set())
+        self.limit_counts = LimitCounts()
+        limits = LimitLog(self.limit_counts, environment.clock.monotonic_ns)
+        self.cleaner = LogCleaner("p/0", self.state, log, context, limits, self.take, lambda: self._done.set())
         self.cleaner.apply_settings(settings)
         self.cleaner.set_term(1)
 
@@ -260,6 +263,7 @@ async def test_gap_limit_prefers_the_longest_gaps_until_the_upgrade(
         )
         await world.compact()
         assert len(world.state.compaction.snapshot()) == 4, "the format of the releases"
+        assert world.limit_counts == {"compaction_gaps": 1}
         world.context.level = PARITY_FEATURE
         world.stamp_ms += cleaning.PASS_INTERVAL_MAX_MS
         await world.compact()
