@@ -1,16 +1,21 @@
 """Two transactions that take turns writing batches of one record to a partition, and then end."""
 
+from unittest.mock import patch
+
 from plait.blocking import connect
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.interleaving import Writers
 from tests.integration.kafka.test_transactions import read
 
 SIZE = 500_000
+RESTART_S = 600
+"""A restart replays the log since the last snapshot, which is slow for such small batches."""
 SDK_SHARE = 5
 """The SDK sends only full batches early, so it gets its ranges from messages with differing delivery options."""
 
 
 def run(meter, size):
+    meter.enter_context(patch("tests.integration.amqp.broker.WAIT_S", RESTART_S))
     broker = meter.start()
     with broker.native() as client:
         client.topic("events")
