@@ -67,13 +67,13 @@ async def test_large_batches_are_decompressed_in_threads_and_stay_in_order(
 ) -> None:
     opened: dict[str, set[str]] = {}
 
-    def noted(codec: str, data: Buffer, max_bytes: int) -> bytes:
+    def noted(codec: str, data: Buffer, max_bytes: int) -> list[bytes]:
         found = decompress(codec, data, max_bytes)
         if len(found) > INLINE_BYTES_MAX:
             opened.setdefault("thread" if current_thread() is not main_thread() else "loop", set()).add(codec)
-        return found
+        return [found]
 
-    monkeypatch.setattr(records, "decompress", noted)
+    monkeypatch.setattr(records, "decompress_chunks", noted)
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create(kind, "jobs", {"cleanup": "compact"} if kind == "topic" else {}).wait()
