@@ -135,6 +135,8 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unparsed_bytes = 0
         self._is_parsing = False
         self._on_proceed: trio.Event | None = None
+        self._must_wait = False
+        """Whether the first waiting command has been found not to overlap with the running ones."""
         self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
@@ -407,6 +409,9 @@ class Session(PipelinedSession[Parsed, Request]):
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
         running = len(self._running)
+        if running and self._must_wait:
+            return False
+        self._must_wait = True
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)
@@ -418,6 +423,7 @@ class Session(PipelinedSession[Parsed, Request]):
                 return False
             self._refuse(request, error)
             return True
+        self._must_wait = False
         self._waiting.popleft()
         self._running.append(request)
         self.last_command = command.name

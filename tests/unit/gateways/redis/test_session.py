@@ -5,6 +5,7 @@ import pytest
 from gateways.redis import limits
 from gateways.redis.errors import RedisError
 from gateways.redis.replies import NULL_ARRAY, OK, Pairs, Push, Several, Verbatim, encode
+from gateways.redis.table import Command, Lane
 from plait.wire.errors import Unavailable
 from tests.unit.gateways.redis.scripted import Scripted
 
@@ -26,6 +27,16 @@ def test_short_pipeline_and_the_last_command_keep_their_order_across_keys(count,
     test = Scripted()
     test.session.receive(b"".join(b"WRITE %d\n" % n for n in range(count)))
     assert len(test.started) == overlapping
+
+
+def test_waiting_command_is_not_examined_again_for_each_reply():
+    examined = []
+    test = Scripted({"LAST": Command(lambda request: OK, -2, Lane.DELETE, lambda request: examined.append(1))})
+    test.session.receive(b"WRITE a\n" * 100 + b"LAST a\n")
+    for promise in test.started:
+        promise.resolve(1)
+    assert test.output().endswith(b"+OK\r\n")
+    assert len(examined) == 2
 
 
 @pytest.mark.parametrize(("command", "abandoned"), [(b"BLOCK\n", True), (b"WRITE a\n", False)])
