@@ -30,7 +30,7 @@ MUTANTS = (
         "a restored replica shows what was taken",
         (),
         "The gaps are not in the snapshot: what compaction has taken comes back.",
-        (edit(CompactionState.restored, ("unpack(edges)", 'unpack(b"")')),),
+        (edit(CompactionState.restored, ("restored(edges)", "restored(())")),),
         Layer.QUEUES,
         workload="compaction",
     ),
