@@ -382,7 +382,7 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
     """Return the feature level required to create a topic or queue with these settings."""
     known = fields(_CLASSES[kind]) if kind in KINDS else ()
-    levels = [each.metadata["since"] for each in known if each.name in mapping]
+    levels: list[int] = [each.metadata["since"] for each in known if each.name in mapping]
     return max([feature_of_partitions(mapping.get("partitions")), *levels])
 
 

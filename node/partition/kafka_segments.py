@@ -51,8 +51,15 @@ class KafkaSegments:
 
     def cleanable_end(self, log_time_ms: int, lag_ms: int) -> int:
         """Return the offset below which segments are closed, stable and older than the compaction lag."""
-        point = self._closed_before(bisect_right(self._offsets, self._state.last_stable_offset) - 1)
+        point, idle_ms = bisect_right(self._offsets, self._state.last_stable_offset) - 1, self.idle_close_ms()
+        if idle_ms is None or log_time_ms < idle_ms:
+            point = self._closed_before(point)
         return self._offset(min(point, self._older_than(log_time_ms - lag_ms)) if lag_ms else point)
+
+    def idle_close_ms(self) -> int | None:
+        """Return when the last segment closes without a write, so that the maximum lag holds, or None."""
+        max_lag_ms = self._rules.max_lag_ms
+        return None if max_lag_ms is None or not self._offsets else self._time_ms(-1) + max_lag_ms
 
     def compaction_due_ms(self, first: int, end: int) -> int | None:
         """Return when the uncompacted records from `first` to the exclusive `end` justify a pass, or None."""

@@ -270,6 +270,9 @@ class LogCleaner:
         if lag_ms and end < segments.cleanable_end(log_time_ms, 0):
             again_ms = log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS)
             due_ms = again_ms if due_ms is None else min(due_ms, again_ms)
+        idle_ms = segments.idle_close_ms()
+        if idle_ms is not None and idle_ms > log_time_ms and first < self._state.last_stable_offset:
+            due_ms = idle_ms if due_ms is None else min(due_ms, idle_ms)
         return None if due_ms is None else max(due_ms, log_time_ms, self._not_before_ms)
 
     def _cleanable_end(self, log_time_ms: int) -> int:

@@ -123,10 +123,17 @@ async def later(world: World, delay_ms: int, *records: tuple[str, bytes | None])
     return [record.offset for record in world.visible()]
 
 
-@pytest.mark.parametrize("config", ["segment.ms", "max.compaction.lag.ms"])
-async def test_the_active_segment_is_not_compacted(autojump_clock: MockClock, config: str) -> None:
+async def test_the_maximum_lag_also_holds_on_an_idle_partition(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        world = World(nursery, kafka_topic({config: 5_000}, cleanup="compact"))
+        world = World(nursery, kafka_topic({"max.compaction.lag.ms": 5_000}, cleanup="compact"))
+        assert await later(world, 0, ("a", b"1"), ("a", b"2")) == [0, 1]
+        assert await later(world, 3_000) == [0, 1]
+        assert await later(world, 3_000) == [1]
+
+
+async def test_the_active_segment_is_not_compacted(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, kafka_topic({"segment.ms": 5_000}, cleanup="compact"))
         assert await later(world, 0, ("a", b"1"), ("a", b"2")) == [0, 1]
         assert await later(world, 10 * HOUR_MS) == [0, 1], "only a write closes a segment"
         assert await later(world, 0, ("a", b"3"), ("a", b"4")) == [1, 2, 3]
