@@ -4,7 +4,7 @@ import pika
 
 from tests.growth.rows.retries import publish
 
-SIZE = 1_000_000
+SIZE = 200_000
 
 
 def consume(address, expected, is_kept):

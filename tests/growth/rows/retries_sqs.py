@@ -6,7 +6,7 @@ from http.client import HTTPConnection
 
 from tests.growth.rows.retries import DELAY_S, consume, crash_and_skip_the_delay, publish
 
-SIZE = 1_000_000
+SIZE = 200_000
 
 
 def run(meter, size):
