@@ -116,16 +116,20 @@ class _LastRead:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._next_ids: dict[bytes, int] = {}
-        self._command = self._ended_ns = 0
+        self._command = 0
+        self._until_ns: float = 0
 
     def save(self, cursors: list[_Cursor]) -> None:
         self._next_ids = {cursor.key: cursor.first_id for cursor in cursors}
-        self._command, self._ended_ns = self._session.commands_started, self._session.env.clock.monotonic_ns()
+        session = self._session
+        self._command = session.commands_started
+        has_next = any(session.upcoming())  # any delay before a command that has arrived is the broker's
+        self._until_ns = math.inf if has_next else session.env.clock.monotonic_ns() + CONSECUTIVE_NS
 
     def next_ids(self) -> dict[bytes, int]:
         """Return the first unread ID by key, if the running command follows directly."""
         session = self._session
-        is_soon = session.env.clock.monotonic_ns() - self._ended_ns <= CONSECUTIVE_NS
+        is_soon = session.env.clock.monotonic_ns() <= self._until_ns
         return self._next_ids if is_soon and session.commands_started == self._command + 1 else {}
 
 
