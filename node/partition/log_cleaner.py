@@ -13,6 +13,7 @@ from functools import partial
 from hashlib import blake2b
 from heapq import nlargest
 from typing import Any, NamedTuple
+from zlib import crc32
 
 import structlog
 
@@ -98,7 +99,7 @@ class OffsetMap:
         """Index the chunk's keys below offset `before`, and return the first offset not indexed. Blocking."""
         buckets = self._buckets
         for record, digest in _records(chunk, before):
-            number = hash(digest) % len(buckets)
+            number = crc32(digest) % len(buckets)
             bucket, offset = buckets[number], record.offset.to_bytes(OFFSET_BYTES)
             head, found, rest = bucket.partition(digest)
             if not found:
@@ -114,7 +115,7 @@ class OffsetMap:
         removable: list[Range] = []
         tombstones, buckets = 0, self._buckets
         for record, digest in _records(chunk, before):
-            offset, bucket = record.offset, buckets[hash(digest) % len(buckets)]
+            offset, bucket = record.offset, buckets[crc32(digest) % len(buckets)]
             at = bucket.find(digest) + DIGEST_BYTES
             newest = int.from_bytes(bucket[at : at + OFFSET_BYTES]) if at >= DIGEST_BYTES else offset
             if newest > offset or (record.value is None and offset < expired_before):

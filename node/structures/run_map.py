@@ -165,11 +165,11 @@ class RunMap(Generic[V]):
         edges, cached, self._edges = array("q"), self._edges, {}
         inside = False
         for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
-            found = cached.get(id(keys))
-            if found is None:
+            found = cached.get(keys[0])
+            if found is None or found[0] is not keys:
                 found = keys, _inner_edges(keys, values) if gaps else array("q")
                 yield
-            self._edges[id(keys)] = found
+            self._edges[keys[0]] = found
             if (values[0] is None) is inside:
                 edges.append(keys[0])
             edges += found[1]

@@ -425,8 +425,8 @@ class GroupLog:
 
     def replace_parts(self, old: Sequence[Part], new: Sequence[Part]) -> None:
         """Replace segment parts that were rewritten or are no longer needed."""
-        removed = set(map(id, old))
-        self.extents = Extents(part for part in self.parts if id(part) not in removed)
+        removed = {part.place for part in old}
+        self.extents = Extents(part for part in self.parts if part.place not in removed)
         self.install_parts(new)
 
     def install_snapshot(self, row: SnapshotRow) -> None:

@@ -262,8 +262,8 @@ class SegmentCleaner:
         by_key = {part.key: part for part in parts}
         time_slice = TimeSlice(self._environment.clock)
         for log, copied in replaced.items():
-            current = set(map(id, log.parts))  # a part may have been dropped during the rewrite
-            old = [part for part in copied if id(part) in current]
+            current = {part.place for part in log.parts}  # some may have been dropped during the rewrite
+            old = [part for part in copied if part.place in current]
             log.replace_parts(old, [by_key[part.key] for part in old if part.key in by_key])
             await time_slice.maybe_yield()
 

@@ -101,6 +101,11 @@ class Part:
         return self.group, self.origin, self.sequence
 
     @property
+    def place(self) -> tuple[int, int]:
+        """The identity of this copy of the part."""
+        return self.number, self.position
+
+    @property
     def last_visible_index(self) -> int:
         """The last index that still belongs to the log, or 0 if none does."""
         return self.visible[-1][1] if self.visible else 0

@@ -49,6 +49,8 @@ def differences(old, new, path: str = "") -> Iterator[str]:
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         for index, pair in enumerate(zip(old, new, strict=True)):
             yield from differences(*pair, f"{path}/{index}")
+    elif path.endswith("cluster settings/output/0"):  # later versions add settings
+        yield from differences(*({row["name"]: row for row in rows} for rows in (old, new)), path)
     elif old not in (ANY, new):
         yield f"{path} was {old!r}, is {new!r}"
 
