@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from math import inf
@@ -27,6 +28,10 @@ SWEEP_MS = 1_000
 SWEEP_MS_MAX = 60_000
 """The shortest and the longest wait for the next sweep. The latter bounds the effect of a change of the clock."""
 SWEEP_BUCKETS = 256
+READ_VALUES = 128
+READ_OFFSETS = 1_024
+READ_GAP_OFFSETS = 32
+"""One disk read takes up to this many values, within this many offsets, with gaps up to this size."""
 RELEASE_SHARE = 16
 """Storage learns of dead values once they are this fraction of the live ones, or else at its next flush."""
 
@@ -145,15 +150,30 @@ class StringReplica(CommandReplica):
         return promise
 
     async def _load(self, values: list[Value], source: Promise[Outcomes], promise: Promise[Outcomes]) -> None:
+        waiting = deque(sorted(values, key=lambda each: each.offset))
         try:
-            for value in values:
-                entries = await self._log.read_from_offset(value.offset, 1)
-                if not entries or entries[0].base_offset != value.offset:
+            while waiting:
+                entries = await self._log.read_from_offset(waiting[0].offset, _read_bytes(waiting))
+                found = {each.base_offset: each.payload for each in entries}
+                if waiting[0].offset not in found:
                     raise Unavailable("a string was replaced while it was read; try again")
-                value.data, value.size_bytes, value.offset = bytes(entries[0].payload), 0, 0
+                while waiting and waiting[0].offset in found:
+                    value = waiting.popleft()
+                    value.data, value.size_bytes, value.offset = bytes(found[value.offset]), 0, 0
         except PlaitError as error:
             promise.reject(error)
         promise.complete_from(source)
+
+
+def _read_bytes(values: Iterable[Value]) -> int:
+    """Estimate the size of the log from the first value to the last of those that follow it closely."""
+    first, *others = islice(values, READ_VALUES)
+    end = first.offset + offsets_of(first.size_bytes)
+    for each in others:
+        if each.offset - end > READ_GAP_OFFSETS or each.offset - first.offset > READ_OFFSETS:
+            break
+        end = each.offset + offsets_of(each.size_bytes)
+    return (end - first.offset) * first.size_bytes // offsets_of(first.size_bytes)
 
 
 class _Sweeper(Actor):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+
 from replication.machine.interface import Entry
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import File
@@ -119,4 +121,4 @@ class PartReader:
     def _index_before(self, position: int) -> int:
         """Return the log index just before the sparse index point at `position`."""
         points = self._points
-        return points.indexes[points.positions.index(position)] - 1
+        return points.indexes[bisect_left(points.positions, position)] - 1

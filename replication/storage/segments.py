@@ -25,6 +25,8 @@ FOLDER = "segments"
 MAGIC = b"PLAITSEG"
 WRITE_BYTES = 1 << 20
 """Size of the write buffer."""
+INDEX_ENTRIES = 64
+"""Most entries between two points of the sparse index, because a read decodes each one that it passes."""
 JOIN_BELOW_BYTES = 4096
 """Average size of buffers below which a write joins them."""
 
@@ -137,6 +139,7 @@ class SegmentWriter:
         self._buffers: list[Buffer] = []
         self._parts: list[Part] = []
         self._points: list[SparseIndex] = []
+        self._unindexed_entries = 0
         self._pending_points = 0  # trailing index points whose offset is not known yet
 
     def begin(self, group: int, origin: int, sequence: int = 0) -> None:
@@ -150,9 +153,15 @@ class SegmentWriter:
         """Append entries in order. `dead_records` counts their unneeded messages, never all those of one entry."""
         part, points, seed = self._parts[-1], self._points[-1], self._seed
         for entry in entries:
-            if not points or self._position - points.positions[-1] >= self._index_bytes:
+            if (
+                not points
+                or self._position - points.positions[-1] >= self._index_bytes
+                or self._unindexed_entries >= INDEX_ENTRIES
+            ):
+                self._unindexed_entries = 0
                 points.add(entry.index, 0, self._position)
                 self._pending_points += 1
+            self._unindexed_entries += 1
             if entry.record_count:
                 if self._pending_points:
                     self._set_point_offsets(entry.base_offset)

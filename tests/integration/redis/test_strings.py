@@ -120,6 +120,9 @@ async def test_dead_values_leave_the_disk_and_live_ones_survive_a_crash(tmp_path
         await until(lambda: sum(each.stat().st_size for each in tmp_path.glob("segments/*")) < 1 << 20)
     async with running_node(tmp_path, SMALL_FILES) as node:
         assert [await run(node, "get", f"kept-{n}") for n in range(80)] == [b"%0100d" % n for n in range(80)]
+        numbers = [*range(79, -1, -3), 7, 7]
+        (outcome,) = (await node.broker.strings.run([Operation("get", [f"kept-{n}" for n in numbers])])).items
+        assert [int(each.data) for each in outcome.values] == numbers
         assert await node.broker.strings.count(0) == 80
 
 
