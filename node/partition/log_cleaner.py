@@ -47,7 +47,7 @@ CHUNK_BYTES = 256 * 1024
 """Log bytes that compaction reads per step."""
 WORK_PERCENT = 25
 """Percentage of time that a compaction pass works; it sleeps for the rest."""
-BEHIND_RECORDS = 1_000_000
+BEHIND_RECORDS = 100_000
 """Uncompacted records from which a pass works for BEHIND_WORK_PERCENT of the time."""
 BEHIND_WORK_PERCENT = 50
 DIRTY_PERCENT = 30
