@@ -20,9 +20,9 @@ ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 30.0
 
 
-def wait_until(condition, timeout_s=WAIT_S):
+def wait_until(condition, timeout_s=None):
     """Poll until `condition` returns a true value, and return that value."""
-    deadline_s = time.monotonic() + timeout_s
+    deadline_s = time.monotonic() + (timeout_s or WAIT_S)
     while not (result := condition()):
         assert time.monotonic() < deadline_s, "the condition never became true"
         time.sleep(0.01)
