@@ -106,8 +106,11 @@ class Strings(Workload):
             self.broken("the strings are still in the catalogue")
         await until(lambda: node.replicas.string_replica is not None)
         state = node.replicas.string_replica.state
-        await until(lambda: not (state.index.earliest_ms or state.pinned))
-        values = [value for _, bucket in state.index.scan(0) for value in bucket.values() if value.size_bytes]
-        needed = normalize((each.offset, each.offset + offsets_of(each.size_bytes) - 1) for each in values)
+        # After a clock that was ahead has set the log time, nothing expires until the clocks reach it.
+        if all(fault.kind != "wall jump" for fault in client.life.world.plan.faults):
+            await until(lambda: not (state.index.earliest_ms or state.pinned))
+        kept = [(each.offset, each.size_bytes) for _, bucket in state.index.scan(0) for each in bucket.values()]
+        kept += [(offset, size_bytes) for offset, (_, size_bytes) in state.pinned.items()]
+        needed = normalize((offset, offset + offsets_of(size_bytes) - 1) for offset, size_bytes in kept)
         if list(state.live_entries()) != needed:
             self.broken(f"the log keeps {list(state.live_entries())}, and the strings need {needed}")
