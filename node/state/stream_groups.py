@@ -22,7 +22,7 @@ class GroupLimits(NamedTuple):
     """Of one group."""
 
 
-LIMITS = GroupLimits(100_000, 1_000_000, 100_000_000)
+LIMITS = GroupLimits(10_000, 1_000_000, 100_000_000)
 """They hold while the leader has memory to spare, and the defaults otherwise."""
 NAME_BYTES_MAX = 512
 """Maximum length of a group or consumer name."""
