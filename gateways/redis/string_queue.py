@@ -13,7 +13,7 @@ from gateways.redis.overlap import complete
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request, Session
 from node.broker.strings import NAMES_MAX, REPLY_BYTES_MAX, Operation, Outcome, first_page
-from plait.wire.errors import PlaitError, StorageFull
+from plait.wire.errors import BadRequest, LimitReached, NameInvalid, PlaitError, StorageFull, WrongKind
 from replication.runtime.actor import Promise
 
 COMMANDS_PER_REQUEST = 500
@@ -108,7 +108,7 @@ class _StringQueue:
     async def _send(self, batch: list[_Waiting]) -> None:
         try:
             outcomes = await self._session.broker.keys.run([each.operation for each in batch])
-        except StorageFull:  # reads and deletes still work
+        except (StorageFull, LimitReached, BadRequest, NameInvalid, WrongKind):  # only some of them are refused
             for each in batch:
                 await self._run_alone(each)
             return
