@@ -4,7 +4,8 @@ This is for clients that pipeline batches and would not keep their order when th
 batch names the one before it, and the leader refuses it unless it has accepted that one. A refusal therefore ends
 a prefix of stored batches, and the lane resends the rest.
 
-Unacknowledged batches wait without a time limit while their client is connected, and are sent after it leaves.
+Unacknowledged batches wait without a time limit while their client is connected. After it leaves, they wait for
+as long as the partition keeps storing them and the node has memory.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ class _Lane(Actor):
         """The first refusal since the lane last resent. Nothing is sent while it is set."""
         self._sent: deque[_Entry] = deque()
         self._is_sending = False
+        self._draining_until_ns = 0
 
     def add(self, entry: _Entry) -> None:
         self._unsent.append(entry)
@@ -74,7 +76,9 @@ class _Lane(Actor):
     def _gives_up(self, entry: _Entry, refusal: PlaitError) -> bool:
         left_ns = entry.deadline_ns - self._lanes.forwarder.now_ns()
         if entry.flow.unacknowledged:
-            return left_ns <= 0 and entry.promise.abandoned
+            forwarder = self._lanes.forwarder
+            is_draining = forwarder.now_ns() < self._draining_until_ns and forwarder.pressure.memory_percent < 100
+            return left_ns <= 0 and entry.promise.abandoned and not is_draining
         if entry.promise.abandoned:
             return True
         if isinstance(refusal, NotLeader) and entry.header.producer_id < 0:
@@ -126,6 +130,8 @@ class _Lane(Actor):
                 self._refusal = self._refusal or error
                 self._refused.append(entry)
             else:
+                if error is None and entry.flow.unacknowledged:
+                    self._draining_until_ns = self._lanes.forwarder.now_ns() + PUBLISH_WAIT_MS * NS_PER_MS
                 entry.promise.complete_from(attempt.promise)
         if self._refusal is None:
             self._send()
