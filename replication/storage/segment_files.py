@@ -27,8 +27,8 @@ from replication.storage.segments import (
 
 OPEN_FILES_MAX = 64
 """Maximum segment files kept open."""
-INDEX_POINTS_MAX = 100_000
-"""Maximum sparse index points cached in memory, at 24 bytes each."""
+INDEX_POINTS_MAX = 1_000_000
+"""Maximum sparse index points cached in memory, at 24 bytes each. That covers random reads of up to 64 GB."""
 CHECK_BYTES = 1 << 20
 """Bytes per read when rechecking recorded damage."""
 THREAD_QUEUE = "segments"
