@@ -15,6 +15,7 @@ from hashlib import sha256
 import structlog
 import trio
 
+from cluster.admission.limit_log import LimitLog
 from cluster.admission.limits import NodePressure
 from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
@@ -142,6 +143,8 @@ class Node:
         self._settings = settings
         self._logger = structlog.get_logger("plait.node")
         self.pressure = NodePressure()
+        self.limits_reached = LimitLog(self.pressure.limits_reached, environment.clock.monotonic_ns)
+        """The limits that belong to no partition."""
         self.host = Host(environment.clock, self._actor_failed, environment.turn)
         self._key: ClusterKey | None = None
         self._peer = settings.peer or (settings.initial or {}).get(settings.node_id)
@@ -501,7 +504,14 @@ class Node:
         )
         RemoteConsumers(self.host, peers, replicas)
         status = StatusService(
-            environment, self.health, metadata.catalogue, peers, self.groups, replicas, self.store
+            environment,
+            self.health,
+            metadata.catalogue,
+            peers,
+            self.groups,
+            replicas,
+            self.store,
+            self.limits_reached,
         )
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)
@@ -519,7 +529,7 @@ class Node:
             status,
             self._settings.limits,
             Topology(metadata, environment.tasks, self._announcements, self.store),
-            self.pressure.limits_reached,
+            self.limits_reached,
         )
 
     def _context(self) -> PartitionContext:

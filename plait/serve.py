@@ -400,7 +400,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             listening = {each.protocol: await _listen(each, plan) for each in gateways}
             node.broker.topology.listeners_opened()
             for each in gateways:
-                each.siblings = gateways
+                each.siblings, each.on_limit = gateways, node.limits_reached.refused
                 node.broker.overview.listeners.append(each.list_connections)
                 nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node

@@ -1,7 +1,7 @@
-"""Counts the limits that refuse or pause work, and remembers a partition's recent ones for `describe`.
+"""Counts the limits that refuse or pause work, and remembers the recent ones for `describe` and the node's status.
 
-A limit's name is the `reason` of its LimitReached or Overloaded error. The partition that refuses counts the
-error. Any other error is counted by the session that sends it to a client.
+A limit's name is the `reason` of its LimitReached or Overloaded error. The partition that refuses records the
+error. Any other error is recorded by the node that sends it to a client.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class LimitCounts(Counter[str]):
 
 
 class LimitLog:
-    """The limits that one partition has reached recently."""
+    """The limits that one partition, or a node outside its partitions, has reached recently."""
 
     __slots__ = ("_counts", "_now_ns", "_recent")
 
@@ -69,6 +69,10 @@ class LimitLog:
             self._counts.count(error)
             self._recent[name] = error.message, self._now_ns()
 
+    def reached(self, name: str, cause: str) -> None:
+        """Record a refusal that a gateway reports with an error of its own protocol."""
+        self.refused(LimitReached(cause, reason=name))
+
     def paused(self, name: str, cause: str) -> None:
         """Record that work waits for a limit until `resumed` is called. A pause counts once."""
         if name not in self._recent:
@@ -78,14 +82,18 @@ class LimitLog:
     def resumed(self, name: str) -> None:
         self._recent.pop(name, None)
 
-    def codes(self) -> list[str]:
-        """Return the current pauses and recent refusals as codes of node/broker/stuck.py."""
+    def recent(self) -> dict[str, str]:
+        """Return the cause of each current pause and recent refusal, by the limit's name."""
         since_ns = self._now_ns() - RECENT_MS * 1_000_000
-        return [
-            limit_code(name, cause)
+        return {
+            name: cause[:CAUSE_CHARACTERS]
             for name, (cause, when_ns) in sorted(self._recent.items())
             if when_ns is None or when_ns > since_ns
-        ]
+        }
+
+    def codes(self) -> list[str]:
+        """Return `recent` as codes of node/broker/stuck.py."""
+        return [limit_code(name, cause) for name, cause in self.recent().items()]
 
 
 def limit_code(name: str, cause: str) -> str:

@@ -132,7 +132,7 @@ class Consumers(ChannelState):
             raise AmqpError(Code.NOT_ALLOWED, f"attempt to reuse consumer tag '{consumer.tag}'")
         if len(self.by_tag) >= CONSUMERS_MAX:
             reason = f"reached maximum ({CONSUMERS_MAX}) of consumers per channel; open another channel"
-            self.channel.broker.count_limit("channel_consumers")
+            self.channel.broker.limits_reached.reached("channel_consumers", reason)
             raise AmqpError(Code.NOT_ALLOWED, reason)
         self.by_tag[consumer.tag] = consumer
 

@@ -66,7 +66,8 @@ class ReplyConsumer(Consumer):
 
     def _receive(self, reply: bytes) -> bool:
         if self._total.size_bytes > WAITING_BYTES_MAX:
-            self.channel.broker.count_limit("direct_reply_bytes")
+            reason = f"more than {WAITING_BYTES_MAX} bytes of direct replies wait for one connection"
+            self.channel.broker.limits_reached.reached("direct_reply_bytes", reason)
             return False
         self._total.size_bytes += len(reply) + REPLY_OVERHEAD_BYTES
         self._waiting.append(reply)

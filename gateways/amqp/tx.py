@@ -29,7 +29,7 @@ class Transaction(ChannelState):
         self.channel.session.transaction_bytes += size_bytes
         if self.channel.session.transaction_bytes > TRANSACTION_BYTES_MAX:
             reason = f"open transactions hold more than {TRANSACTION_BYTES_MAX} bytes; commit more often"
-            self.channel.broker.count_limit("amqp_transaction_bytes")
+            self.channel.broker.limits_reached.reached("amqp_transaction_bytes", reason)
             raise AmqpError(Code.PRECONDITION_FAILED, reason)
 
     def add_settlement(self, commit: Action, rollback: Action) -> None:

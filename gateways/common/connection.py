@@ -7,6 +7,7 @@ run only when it has to wait: the reader under backpressure, and the writer for 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import ClassVar, Protocol
 
 import trio
@@ -46,6 +47,7 @@ class ConnectionOwner(Protocol):
     counters: ListenerCounters
     tls_scheme: ClassVar[str]
     allows_slow_readers: ClassVar[bool]
+    on_limit: Callable[[LimitReached], None]
 
     def new_session(self, connection: Connection) -> Session: ...
 
@@ -290,7 +292,9 @@ class Connection:
         limit = self._owner.limits.input_bytes_max
         if counters.input_bytes_now > limit and session.mid_frame:
             cause = f"more than {limit} bytes of unfinished frames are waiting in this broker"
-            session.end(LimitReached(cause, reason="unfinished_frames"))
+            error = LimitReached(cause, reason="unfinished_frames")
+            self._owner.on_limit(error)
+            session.end(error)
             self._account(session.buffered_bytes)
 
     def _account(self, buffered_bytes: int) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar
 
 import structlog
@@ -51,6 +51,8 @@ class Listener(ABC):
         """Interval between calls of `check_heartbeats`, or 0 for none."""
         self.siblings: Sequence[Listener] = (self,)
         """The listeners that share the connection limit, including this one."""
+        self.on_limit: Callable[[LimitReached], None] = lambda error: None
+        """Records that a connection was refused or closed at a limit."""
         self._network = env.network
         self._address = (host, port)
         self._listeners: list[trio.abc.Listener[Stream]] = []
@@ -207,20 +209,22 @@ class Listener(ABC):
 
     async def _reject_connection(self, stream: Stream, nursery: trio.Nursery) -> None:
         self.counters.connections_refused += 1
-        if self._refusing < self.limits.refusals_max:
-            self._refusing += 1
-            nursery.start_soon(self._refuse, stream)
-        else:
-            await trio.aclose_forcefully(stream)
-
-    async def _refuse(self, stream: Stream) -> None:
         limit = self.limits.connections_max
         error = LimitReached(
             f"this broker has {limit} connections, which is its limit; try again later", reason="connections"
         )
+        refusal = self.encode_refusal(error)
+        self.on_limit(error)
+        if self._refusing < self.limits.refusals_max:
+            self._refusing += 1
+            nursery.start_soon(self._refuse, stream, refusal)
+        else:
+            await trio.aclose_forcefully(stream)
+
+    async def _refuse(self, stream: Stream, refusal: bytes) -> None:
         try:
             with trio.move_on_after(FINAL_ERROR_S):
-                await stream.send_all(self.encode_refusal(error))
+                await stream.send_all(refusal)
                 await stream.send_eof()
                 await stream.receive_some(1)  # wait for the client to close or send
         except (trio.BrokenResourceError, trio.ClosedResourceError):

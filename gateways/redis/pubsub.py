@@ -52,8 +52,9 @@ class Subscriber:
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
         session = self._session
         if session.write_buffer.size_bytes + len(session.deferred) + len(message) > UNSENT_BYTES_MAX:
-            session.count_limit("pubsub_unsent_bytes")
-            session.disconnect(f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind")
+            reason = f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind"
+            session.node.access.limits_reached.reached("pubsub_unsent_bytes", reason)
+            session.disconnect(reason)
         session.push(Push([_PREFIXES[kind] + b"message", *([name] if kind is PATTERN else []), channel, message]))
         return not session.closing
 

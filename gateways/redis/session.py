@@ -334,12 +334,9 @@ class Session(PipelinedSession[Parsed, Request]):
             self.driver.on_internal_error(error)
             error = RedisError("ERR the broker failed on this command; its log has the details")
         if error.limit:
-            self.count_limit(error.limit)
+            self.node.access.limits_reached.reached(error.limit, error.message.partition(" ")[2])
         self.context.counters.errors[error.message.partition(" ")[0]] += 1
         return error
-
-    def count_limit(self, name: str) -> None:
-        self.node.pressure.limits_reached[name] += 1
 
     def _release(self) -> None:
         del self.context.sessions[self.number]

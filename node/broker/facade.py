@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from cluster.admission.limit_log import LimitCounts
+from cluster.admission.limit_log import LimitLog
 from cluster.auth.principal import Principal
 from node.broker.access.control import AccessControl
 from node.broker.access.permissions import PermissionAdmin
@@ -81,7 +81,7 @@ class Broker:
         status: StatusService,
         limits: BatchLimits,
         topology: Topology,
-        limits_reached: LimitCounts,
+        limits_reached: LimitLog,
     ) -> None:
         clock, partitioner = consumer_router.clock, Partitioner(metadata.node_id)
         visibility = CatalogueVisibility(metadata, tasks, forwarder.peers)

@@ -113,6 +113,8 @@ class NodeStatus:
     version: str | UnsetType = UNSET
     stage: str | UnsetType = UNSET
     not_ready: list[str] | UnsetType = UNSET
+    limits_reached: dict[str, str] | UnsetType = UNSET
+    """The latest refusal of each limit that belongs to no partition and was reached in the last minute."""
     uptime_s: int | UnsetType = UNSET
     hears: list[int] | UnsetType = UNSET
     replicas: int | UnsetType = UNSET

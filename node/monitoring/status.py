@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from cluster.admission.limit_log import LimitLog
 from cluster.catalogue.machine import Catalogue
 from node.groups.registry import GroupRegistry
 from node.monitoring.health import Health
@@ -48,6 +49,7 @@ class StatusService:
         groups: GroupRegistry,
         replicas: Replicas,
         store: Store,
+        limits: LimitLog,
     ) -> None:
         self._clock = environment.clock
         self._memory = environment.memory
@@ -58,6 +60,7 @@ class StatusService:
         self._groups = groups
         self._replicas = replicas
         self._store = store
+        self._limits = limits
         self._began_ns = environment.clock.monotonic_ns()
         self._lock = trio.Lock()
         self._cached: dict[str, Any] = {}
@@ -122,6 +125,7 @@ class StatusService:
             "version": __version__,
             "stage": self._health.stage,
             "not_ready": self._health.readiness_failures(),
+            "limits_reached": self._limits.recent(),
             "uptime_s": (now_ns - self._began_ns) // 1_000_000_000,
             "hears": self._peers.nodes_up(),
             "replicas": replicas.replicas,

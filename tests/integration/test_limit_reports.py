@@ -1,8 +1,10 @@
 """A limit that refuses or pauses work is named by `describe` and the overview, and counted once."""
 
+import sys
 from collections import Counter
 
 import pytest
+import trio
 
 import plait
 from cluster.admission import limit_log
@@ -13,6 +15,8 @@ from node.partition import stream_group_reads
 from tests.integration.clusters import running_cluster
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_stuck import reports
+
+PLAIT = [sys.executable, "-m", "plait"]
 
 
 def counts(*nodes):
@@ -35,6 +39,12 @@ async def test_refusal_is_counted_once_and_described_through_every_node(tmp_path
             assert session.names.error(many.value).details == {"reason": "topics"}
             assert counts(*nodes) == {"backlog": number, "topics": number}
             assert "Cause: backlog: " in (await node.broker.admin.describe("jobs").wait()).stuck[1].message
+        status = await client.cluster_status()
+        assert [list(each["limits_reached"]) for each in status["nodes"]] == [["topics"]] * 3
+        shown = await trio.run_process(
+            [*PLAIT, "cluster", "status", "--server", cluster.addresses], capture_stdout=True
+        )
+        assert b"node 3 reached the limit topics in the last minute: " in shown.stdout
         await reports(queue, "no_consumers", "backpressure")
         monkeypatch.setattr(limit_log, "RECENT_MS", 0)
         await reports(queue, "no_consumers")

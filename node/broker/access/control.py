@@ -8,7 +8,7 @@ from typing import Literal
 
 import structlog
 
-from cluster.admission.limit_log import LimitCounts
+from cluster.admission.limit_log import LimitLog
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.patterns import compile_rules
 from cluster.catalogue.machine import Catalogue
@@ -31,14 +31,14 @@ class AccessControl:
     """Reads permissions from the local catalogue, and tells open sessions when they change (`Broker.access`)."""
 
     def __init__(
-        self, catalogue: Catalogue, clock: Clock, enforced: Callable[[], bool], limits_reached: LimitCounts
+        self, catalogue: Catalogue, clock: Clock, enforced: Callable[[], bool], limits_reached: LimitLog
     ) -> None:
         self.catalogue = catalogue
         self.enforced = enforced
         """Returns whether authentication is on."""
         self.listeners: dict[Callable[[], None], None] = {}
         self.limits_reached = limits_reached
-        """Where sessions count the requests that a limit refused."""
+        """Where sessions record the refusals of limits that belong to no partition."""
         self._clock = clock
         self._rules: dict[str, Rules] = {}
         self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)

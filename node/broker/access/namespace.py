@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from cluster.admission.limit_log import COUNTED, LimitCounts
+from cluster.admission.limit_log import COUNTED, LimitLog
 from cluster.model.names import check_namespace
 from plait.wire.errors import PlaitError
 from plait.wire.names import ESCAPE, collides
@@ -36,7 +36,7 @@ class Namespace:
         name: str,
         is_registered: Callable[[str], bool],
         qualified_names: bool,
-        limits: LimitCounts | None = None,
+        limits: LimitLog | None = None,
     ) -> None:
         self.name = check_namespace(name)
         self.prefix = f"{name}." if name else ""
@@ -89,10 +89,10 @@ class Namespace:
     def error(self, error: PlaitError) -> PlaitError:
         """Copy an error for the client, with namespace prefixes removed and details made serializable.
 
-        Every error for a client passes here, so this also counts the limits that no partition has counted.
+        Every error for a client passes here, so this also records the limits that no partition has recorded.
         """
-        if self._limits is not None:
-            self._limits.count(error)
+        if self._limits is not None and COUNTED not in error.details:
+            self._limits.refused(error)
         details = {key: self._encodable(value) for key, value in error.details.items() if key != COUNTED}
         return type(error)(self.text(error.message), **details)
 

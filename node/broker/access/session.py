@@ -39,10 +39,9 @@ class BrokerSession:
 
     def __init__(self, broker: Services, principal: Principal, namespace: str, qualified_names: bool) -> None:
         self.limits = broker.limits
+        self.limits_reached = broker.access.limits_reached
         self.cluster_id = broker.cluster_id
-        self.names = Namespace(
-            namespace, broker.access.is_registered, qualified_names, broker.access.limits_reached
-        )
+        self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
         self._guard = guard = Guard(broker.access, principal.user, self.names)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)
@@ -77,10 +76,6 @@ class BrokerSession:
         self.producers = SessionProducers(broker, guard)
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
-
-    def count_limit(self, name: str) -> None:
-        """Count a limit that a gateway enforces with an error of its own protocol."""
-        self._control.limits_reached[name] += 1
 
     def close(self) -> None:
         self.pubsub.unsubscribe_all()

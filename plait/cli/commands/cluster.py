@@ -45,6 +45,8 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
         for node in nodes:
             for reason in node.get("not_ready", ()):
                 print_line(f"node {node['node']} is not ready: {reason}")
+            for name, cause in node.get("limits_reached", {}).items():
+                print_line(f"node {node['node']} reached the limit {name} in the last minute: {cause}")
             if fenced := node.get("fenced"):
                 print(
                     f"warning: node {node['node']} has damaged or failed replicas ({fenced}), which its backlog "

@@ -91,3 +91,13 @@ def test_lost_quorum_and_broker_down(page, tmp_path):
         expect(stat(page, "Backlog")).to_have_text("1")
     finally:
         brokers.kill_all()
+
+
+def test_nodes_page_names_a_limit_outside_partitions(page, tmp_path):
+    with running(tmp_path, "--http", "127.0.0.1:0", "--connections-max", "1") as broker:
+        with plait.blocking.connect(broker.address()) as client:
+            client.list()
+            with pytest.raises(plait.PlaitError, match="its limit"):
+                plait.blocking.connect(broker.address(), connect_timeout_s=0.5).list()
+        page.goto(f"http://{broker.address('http')}/#/nodes")
+        expect(notice(page, "Node 1 reached the limit connections")).to_contain_text("has 1 connections")

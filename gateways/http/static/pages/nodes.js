@@ -46,6 +46,9 @@ const Problems = ({ node }) => html`
   ${node.not_ready?.map(
     (reason) => html`<${Notice} tone="warning" title="Node ${node.node} is not ready">${reason}<//>`,
   )}
+  ${Object.entries(node.limits_reached ?? {}).map(
+    ([name, cause]) => html`<${Notice} tone="warning" title="Node ${node.node} reached the limit ${name}">${cause}<//>`,
+  )}
   ${
     node.fenced > 0 &&
     html`

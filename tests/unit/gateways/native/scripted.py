@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
-from cluster.admission.limit_log import LimitCounts
+from cluster.admission.limit_log import LimitCounts, LimitLog
 from cluster.auth.principal import ANONYMOUS
 from cluster.catalogue.machine import Catalogue
 from gateways.native.counters import Counters
@@ -94,7 +94,7 @@ class ScriptedBroker:
         self.admin = ScriptedPart(self, "")
         for part in ("cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver", "users"):
             setattr(self, part, ScriptedPart(self, part))
-        self.access = AccessControl(Catalogue(), None, lambda: False, LimitCounts())
+        self.access = AccessControl(Catalogue(), None, lambda: False, LimitLog(LimitCounts(), lambda: 0))
 
     def session(self, principal, namespace, qualified_names):
         return BrokerSession(self, principal, namespace, qualified_names)
