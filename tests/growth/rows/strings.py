@@ -1,11 +1,12 @@
 """Task results of 5 KB in Redis strings, 5 GB at full size, beside a few values of 16 MiB."""
 
+import os
+from contextlib import suppress
 from random import Random
 
 SIZE = 1_000_000
 VALUE_BYTES = 5_000
 PIPELINE = 200
-READS = 30_000
 
 
 def key(number):
@@ -14,6 +15,13 @@ def key(number):
 
 def value(number):
     return (b"%010d" % number) * (VALUE_BYTES // 10)
+
+
+def evict_from_page_cache(folder):
+    """Otherwise only the large run reads from disk, and the kernel's work for that counts as growth."""
+    for path in folder.rglob("*.seg"):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def run(meter, size):
@@ -40,8 +48,10 @@ def run(meter, size):
     broker.start()
     client = broker.client()
     assert client.get("large-2") == large
-    with meter.phase("Redis `GET` of a random result, after a crash", READS):
-        replies = pipelined(random.choices(range(size), k=READS), lambda pipeline, n: pipeline.get(key(n)))
+    evict_from_page_cache(broker.log.parent)
+    reads = size // 25
+    with meter.phase("Redis `GET` of a random result from disk, after a crash", reads):
+        replies = pipelined(random.choices(range(size), k=reads), lambda pipeline, n: pipeline.get(key(n)))
         assert all(reply == value(number) for number, reply in replies)
     with meter.phase("Redis `SCAN`, per key", size):
         assert sum(1 for _ in client.scan_iter()) == size + 3
