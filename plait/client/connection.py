@@ -32,6 +32,7 @@ from plait.wire import Buffer
 from plait.wire.errors import (
     BadRequest,
     Closed,
+    LimitReached,
     NotLeader,
     OutcomeUnknown,
     PlaitError,
@@ -291,7 +292,7 @@ class Connection:
             except PlaitError as error:
                 if error.unknown and type(request) not in READ_ONLY:
                     ambiguous.append(error)
-                if not error.retriable or (error.unknown and not idempotent):
+                if not error.retriable or (error.unknown and not idempotent) or _is_lasting_limit(error):
                     raise
                 wait_s = max(error.retry_after_s, backoff.next_s())
                 if anyio.current_time() + wait_s >= deadline_s:
@@ -569,3 +570,23 @@ def _timeout_error(waited_s: float, read_only: bool) -> PlaitError:
 
 def ignore_reply(reply: Reply) -> None:
     """Discard a response."""
+
+
+_LASTING_LIMITS = frozenset(
+    {
+        "topics",
+        "partitions",
+        "subscriptions",
+        "exchanges",
+        "bindings",
+        "virtual_hosts",
+        "users",
+        "access_keys",
+        "permissions",
+    }
+)
+
+
+def _is_lasting_limit(error: PlaitError) -> bool:
+    """Return whether a limit holds until somebody deletes something, so that a retry is pointless."""
+    return isinstance(error, LimitReached) and error.details.get("reason") in _LASTING_LIMITS

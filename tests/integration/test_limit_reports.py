@@ -50,6 +50,14 @@ async def test_refusal_is_counted_once_and_described_through_every_node(tmp_path
         await reports(queue, "no_consumers")
 
 
+async def test_sdk_does_not_retry_a_limit_that_waiting_cannot_clear(tmp_path, monkeypatch):
+    async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
+        monkeypatch.setattr(topics, "TOPICS_MAX", 0)
+        with pytest.raises(plait.LimitReached):
+            await client.queue("jobs")
+        assert counts(*map(cluster.node, (1, 2, 3))) == {"topics": 1}
+
+
 async def test_full_window_is_described_until_delivery_resumes(tmp_path, monkeypatch):
     monkeypatch.setattr(inflight_window, "LARGE_WINDOW_MAX", 2)
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
