@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from cluster.admission.input_budget import InputBudget
 from cluster.admission.limit_log import LimitCounts
 from cluster.admission.wait_budget import NODE_WAITING_BYTES, WaitBudget
 from cluster.model.topic_settings import Overflow
@@ -33,6 +34,7 @@ class NodePressure:
     __slots__ = (
         "in_flight_bytes",
         "in_flight_bytes_max",
+        "input",
         "limits_reached",
         "memory_percent",
         "peer_disk_pressure",
@@ -57,7 +59,14 @@ class NodePressure:
         self.wait_budget = WaitBudget(waiting_bytes_max)
         self.refused: dict[str, int] = {}
         """Count of refused publishes by reason."""
+        self.input = InputBudget()
         self.limits_reached = LimitCounts()
+
+    @property
+    def request_memory_bytes(self) -> int:
+        """Estimate the memory that is freed once all requests are answered. One may be held in two copies."""
+        admitted_bytes = self.in_flight_bytes + self.wait_budget.size_bytes  # includes SDK clients and other nodes
+        return 2 * max(self.input.held_bytes, admitted_bytes) + self.input.unparsed_bytes
 
     def effective_limit(self, cap: int) -> int:
         """Scale a limit down when memory use exceeds MEMORY_TIGHT_PERCENT, but never to zero."""

@@ -8,6 +8,7 @@ from typing import Any, TypeVar, cast
 
 import trio
 
+from cluster.admission.input_budget import HeldInput
 from gateways.amqp import frames, handshake, methods
 from gateways.amqp.channel import Channel, Handlers, all_done
 from gateways.amqp.codec import Method, encode_method
@@ -101,6 +102,7 @@ class Session:
         self._channels: dict[int, Channel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
         self._held_bytes = self._pauses = 0
+        self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
         self._output_bytes_max = 0
         self._exclusive: trio.CancelScope | None = None
         self._blocked: dict[object, None] = {}
@@ -231,11 +233,12 @@ class Session:
     def hold(self, size_bytes: int) -> None:
         """Count memory against the connection, which stops reading when it holds too much."""
         self._held_bytes += size_bytes
-        if self._held_bytes > HELD_BYTES_MAX:
+        if self._held.update(self._held_bytes):
             self.reading_paused = True
 
     def unhold(self, size_bytes: int) -> None:
         self._held_bytes -= size_bytes
+        self._held.update(self._held_bytes)
         if self.reading_paused and self._held_bytes <= HELD_BYTES_MAX // 2:
             self._adjust()
 
@@ -337,7 +340,7 @@ class Session:
                 except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
                     self.fail(error)
         is_unread = self.write_buffer.full and self.write_buffer.size_bytes > self._output_bytes_max
-        is_held = self._pauses > 0 or self._held_bytes > HELD_BYTES_MAX
+        is_held = self._pauses > 0 or self._held.update(self._held_bytes)
         self.reading_paused = is_unread or is_held or self._draining or self._exclusive is not None
         if not self.reading_paused:
             self._driver.reading_resumed()

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import structlog
 
+from cluster.admission.input_budget import HeldInput
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Driver
 from gateways.common.write_buffer import WriteBuffer
@@ -58,6 +59,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._running: deque[R] = deque()
         self._held_bytes = 0
         """The size of the waiting and the running requests."""
+        self._held = HeldInput(node.pressure.input, self.HELD_BYTES_MAX)
         self._states: dict[object, Any] = {}
         self._dispatching = self._finishing = False
         self._pauses = 0
@@ -104,6 +106,7 @@ class PipelinedSession(ABC, Generic[W, R]):
             if request.cancel is not None:
                 request.cancel()
         self._release()
+        self._held.update(0)
         self.login.close()
         if self.established:
             self.broker.close()
@@ -159,7 +162,8 @@ class PipelinedSession(ABC, Generic[W, R]):
 
     def _is_input_full(self) -> bool:
         requests = len(self._waiting) + len(self._running)
-        return self._held_bytes > self.HELD_BYTES_MAX or requests > (self.REQUESTS_MAX if self.established else 0)
+        is_full = self._held.update(0 if self.closing else self._held_bytes)
+        return is_full or requests > (self.REQUESTS_MAX if self.established else 0)
 
     def _adjust(self) -> None:
         """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
@@ -167,10 +171,10 @@ class PipelinedSession(ABC, Generic[W, R]):
             return
         was_paused = self.reading_paused
         self.reading_paused = (
-            self._finishing
+            self._is_input_full()
+            or self._finishing
             or self._pauses > 0
             or (bool(self._waiting) and self._holds_write())
-            or self._is_input_full()
         )
         if was_paused and not self.reading_paused:
             self.driver.reading_resumed()

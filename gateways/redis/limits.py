@@ -5,7 +5,9 @@ from typing import Final
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size in memory of a command."""
 QUEUED_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""Maximum size in memory of all of a node's transactions. One of up to COMMAND_BYTES_MAX is always allowed."""
+QUEUED_SHARE: Final = 4
+"""Maximum size in memory of all of a node's large transactions: this size, or the memory limit divided by this."""
+LARGE_TRANSACTION_BYTES: Final = 1024 * 1024
 EXEC_REPLY_BYTES_MAX: Final = 256 * 1024 * 1024
 """Unread output above which the long replies of EXEC's remaining commands become errors."""
 ARGUMENTS_MAX: Final = 1024 * 1024
@@ -19,11 +21,14 @@ COMMANDS_MAX: Final = 4_096
 """The size and number of a connection's unanswered commands above which parsing pauses."""
 READ_AHEAD_BYTES_MAX: Final = 2048 * 1024 * 1024
 READ_AHEAD_BYTES_MIN: Final = 64 * 1024 * 1024
+READ_AHEAD_SHARE: Final = 3
 READ_AHEAD_MEMORY_PERCENT: Final = 50
-"""Unparsed input of all connections above which reading pauses. The minimum applies while memory is tight.
-
-A client that cannot send its whole pipeline within its timeout sends it again.
+"""Unparsed input of all connections above which reading pauses: at most the memory limit divided by the share, and
+the minimum while memory is tight. A client that cannot send its whole pipeline within its timeout sends it again.
 """
+ARRIVING_MS: Final = 5
+ARRIVING_BYTES: Final = 128 * 1024
+"""While this much is read ahead in that time, parsing waits, because running commands would slow the reading."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Unread replies of all connections above which a pipeline waits for its client to read."""
 MESSAGE_CHARACTERS_MAX: Final = 2_000

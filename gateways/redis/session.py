@@ -56,7 +56,6 @@ class Context:
     states: dict[object, Any] = field(default_factory=dict)
     unread_bytes: int = 0
     """The output that waits in full write buffers."""
-    unparsed_bytes: int = 0
     trailing_commands: int = 0
     large_transactions: WeakKeyDictionary[Transaction, int] = field(default_factory=WeakKeyDictionary)
 
@@ -93,14 +92,16 @@ class Transaction:
     failed: bool = False
 
     def add(self, request: Request, context: Context) -> None:
+        steps = self.size_bytes // limits.LARGE_TRANSACTION_BYTES
         self.size_bytes += request.size_bytes
-        if self.size_bytes > limits.COMMAND_BYTES_MAX and not self.failed:
+        if self.size_bytes // limits.LARGE_TRANSACTION_BYTES > steps and not self.failed:
             context.large_transactions[self] = self.size_bytes
-            if sum(context.large_transactions.values()) > limits.QUEUED_BYTES_MAX:
+            limit_bytes = context.node.pressure.input.share(limits.QUEUED_SHARE, limits.QUEUED_BYTES_MAX)
+            if sum(context.large_transactions.values()) > limit_bytes:
                 del context.large_transactions[self]
                 self.requests.clear()
                 raise RedisError(
-                    f"ERR a node's transactions may have {limits.QUEUED_BYTES_MAX} bytes; split this one",
+                    f"ERR a node's transactions may have {limit_bytes} bytes; split this one",
                     "redis_transaction_bytes",
                 )
         if self.failed:
@@ -134,6 +135,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unparsed: deque[bytes] = deque()
         self._unparsed_bytes = 0
         self._is_parsing = False
+        self._parsed_at_bytes = 0  # `bytes_received` when `_parse_next` last looked
         self._on_proceed: trio.Event | None = None
         self._must_wait = False
         """Whether the first waiting command has been found not to overlap with the running ones."""
@@ -368,7 +370,11 @@ class Session(PipelinedSession[Parsed, Request]):
 
     async def _parse_next(self) -> None:
         """Parse one read's worth of input per task, so that other connections get their turns."""
-        self._is_parsing = False
+        clock = self.env.clock
+        while self.bytes_received >= self._parsed_at_bytes + limits.ARRIVING_BYTES and not self.reading_paused:
+            self._parsed_at_bytes = self.bytes_received
+            await clock.sleep_until(clock.monotonic_ns() + limits.ARRIVING_MS * 1_000_000)
+        self._is_parsing, self._parsed_at_bytes = False, self.bytes_received
         if self._unparsed:
             self._count_unparsed(-len(self._unparsed[0]))
             self._parse(self._unparsed.popleft())
@@ -376,17 +382,18 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def _count_unparsed(self, size_bytes: int) -> None:
         self._unparsed_bytes += size_bytes
-        self.context.unparsed_bytes += size_bytes
+        self.node.pressure.input.unparsed_bytes += size_bytes
 
     def _drop_unparsed(self) -> None:
         self._unparsed.clear()
         self._count_unparsed(-self._unparsed_bytes)
 
     def _is_input_full(self) -> bool:
-        if not (self._unparsed or super()._is_input_full()):
+        if not (super()._is_input_full() or self._unparsed):
             return False
-        size_bytes = self.context.unparsed_bytes
-        if not self.logged_in or size_bytes >= limits.READ_AHEAD_BYTES_MAX:
+        budget = self.node.pressure.input
+        size_bytes = budget.unparsed_bytes
+        if not self.logged_in or size_bytes >= budget.share(limits.READ_AHEAD_SHARE, limits.READ_AHEAD_BYTES_MAX):
             return True
         is_tight = self.node.pressure.memory_percent >= limits.READ_AHEAD_MEMORY_PERCENT
         return is_tight and size_bytes >= limits.READ_AHEAD_BYTES_MIN

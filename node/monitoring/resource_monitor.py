@@ -19,6 +19,11 @@ CRITICAL_SPACE_PERCENT = 37
 """The critical free-space threshold, as a percentage of the low threshold. Below it, only consuming and
 acknowledging continue.
 """
+RELEASE_PERCENT = 50
+RELEASE_SAMPLES = 10
+"""From this memory use on, freed memory, which counts as used, goes back to the system every so many samples."""
+COLLECT_SAMPLES = 50
+"""At the limit, garbage is also collected: a node that refuses work allocates too little to trigger that."""
 STALL_MS = 500
 """Event loop lag that is logged as a stall."""
 REFUSALS_MS = 10_000
@@ -63,6 +68,7 @@ class ResourceMonitor:
         self._late_ms: deque[int] = deque(maxlen=LAG_SAMPLES_MAX)
         self._refused: dict[str, int] = {}  # counts already logged, by reason
         self._refused_ns = 0
+        self._samples = 0
         self.stalls = 0
         """Number of times the event loop was found blocked for at least STALL_MS."""
 
@@ -83,7 +89,17 @@ class ResourceMonitor:
         memory, pressure = self._environment.memory(), self._pressure
         cluster_settings = self._cluster_settings()
         limit = self._memory_bytes_max or memory.machine_bytes * cluster_settings.memory_percent // 100
+        pressure.input.memory_bytes_max = limit
         pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
+        if (
+            memory.used_bytes - pressure.request_memory_bytes < limit
+        ):  # or requests would wait for their own memory
+            pressure.memory_percent = min(pressure.memory_percent, 99)
+        if pressure.memory_percent >= RELEASE_PERCENT and self._samples % RELEASE_SAMPLES == 0:
+            self._environment.release_memory(
+                pressure.memory_percent >= 100 and self._samples % COLLECT_SAMPLES == 0
+            )
+        self._samples += 1
         if self._shares_space:
             self._store.set_space_thresholds(*space_thresholds(cluster_settings.min_free_bytes))
         storage, now_ns = self._store.pressure, self._environment.clock.monotonic_ns()

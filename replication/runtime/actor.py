@@ -62,6 +62,8 @@ class Promise(Generic[T]):
     def reject(self, error: Exception) -> None:
         """Complete the promise with an error, unless it is already done."""
         if not self.done:
+            if isinstance(error, PlaitError):  # its frames would keep the request in a reference cycle
+                error.__traceback__ = None
             self.error = error
             self._finish()
 

@@ -179,3 +179,5 @@ class Environment:
     tasks: Tasks
     turn: Turn
     memory: Callable[[], Memory] = unknown_memory
+    release_memory: Callable[[bool], None] = lambda collect: None
+    """Returns freed memory to the operating system. With `collect`, it first collects all garbage."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import gc
 import os
 import socket
 import threading
@@ -108,3 +109,13 @@ class PsSampler:
 
 
 _ps_sampler = cache(PsSampler)
+
+
+def release_memory(collect: bool) -> None:
+    """Make glibc return the free pages inside its heap. Other C libraries do that by themselves."""
+    import ctypes
+
+    if collect:
+        gc.collect()
+    with suppress(OSError, AttributeError):
+        ctypes.CDLL(None).malloc_trim(0)

@@ -261,4 +261,5 @@ def real_environment(data_folder: str, nursery: trio.Nursery, *, dedicated: bool
         tasks=RealTasks(nursery, poller),
         turn=poller.turn,
         memory=real_memory,
+        release_memory=portable.release_memory,
     )

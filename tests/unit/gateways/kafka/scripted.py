@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+from cluster.admission.limits import NodePressure
 from gateways.common.limits import ListenerLimits
 from gateways.kafka.metrics import Counters
 from gateways.kafka.options import KafkaOptions
@@ -16,6 +17,7 @@ class Scripted:
         """The requests whose handlers have run, each with the promise of its response."""
         self.driver, node = Mock(), Mock()
         node.auth.new_login.return_value.required = login_required
+        node.pressure = NodePressure()
         node.session.return_value.names = SimpleNamespace(error=lambda error: error)
         routes = {api.key: (api, self._handle) for api in apis}
         self.session = Session(

@@ -2,6 +2,7 @@
 
 from unittest.mock import Mock
 
+from cluster.admission.limits import NodePressure
 from gateways.common.limits import ListenerLimits
 from gateways.redis.session import Context, Session
 from gateways.redis.table import Command, CommandTable, Lane
@@ -18,7 +19,7 @@ class Scripted:
         """The promises of the commands that have started."""
         self.driver, node, env = Mock(), Mock(), Mock()
         env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
-        node.pressure.memory_percent = 0
+        node.pressure = NodePressure()
         node.auth.new_login.return_value.required = login_required
         table = {
             "WRITE": Command(self._handle, -2, Lane.APPEND),

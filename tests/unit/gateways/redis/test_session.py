@@ -7,7 +7,7 @@ from gateways.redis.errors import RedisError
 from gateways.redis.replies import NULL_ARRAY, OK, Pairs, Push, Several, Verbatim, encode
 from gateways.redis.table import Command, Lane
 from plait.wire.errors import Unavailable
-from tests.unit.gateways.redis.scripted import Scripted
+from tests.unit.gateways.redis.scripted import Scripted, pack
 
 
 def test_only_consecutive_pipelined_commands_overlap_and_replies_keep_their_order():
@@ -82,7 +82,36 @@ def test_input_is_read_ahead_up_to_a_limit_while_too_many_commands_wait():
     test.session.receive(b"\n")
     assert test.session.reading_paused
     test.session.disconnect()
-    assert test.session.context.unparsed_bytes == 0
+    assert test.session.node.pressure.request_memory_bytes == 0
+
+
+def test_connections_share_the_memory_of_a_small_node():
+    test = Scripted()
+    budget = test.session.node.pressure.input
+    budget.memory_bytes_max, budget.held_bytes = 8 << 20, 1 << 20  # other connections hold the whole share
+    for _ in range(10):
+        test.session.receive(pack(b"WRITE", b"a", bytes(1 << 20)))
+        if test.session.reading_paused:
+            break
+    assert (len(test.started), budget.unparsed_bytes >> 20) == (1, 3)
+
+
+async def test_parsing_waits_while_a_pipeline_arrives_quickly():
+    test = Scripted()
+    session, chunk = test.session, pack(b"WRITE", b"a", bytes(limits.ARRIVING_BYTES))
+    session.receive(b"READ\n" * (limits.COMMANDS_MAX + 1))
+    session.receive(chunk)
+    arriving = [chunk] * 3
+
+    async def sleep_until(deadline_ns):
+        assert session.node.pressure.input.unparsed_bytes == (4 - len(arriving)) * len(chunk)
+        if arriving:
+            session.receive(arriving.pop())
+
+    session.env.clock.sleep_until = sleep_until
+    test.started[0].resolve(OK)
+    await session.node.tasks.spawn.call_args.args[1]()
+    assert (arriving, session.node.pressure.input.unparsed_bytes) == ([], 3 * len(chunk))
 
 
 def test_commands_wait_while_the_client_does_not_read():

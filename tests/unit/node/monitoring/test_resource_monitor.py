@@ -42,7 +42,11 @@ class World:
     def __init__(self) -> None:
         self.clock = LateClock()
         self.shared = ClusterSettings()
-        self.used = 0
+        self.used = self.freed = self.garbage = 0
+
+    def release_memory(self, collect: bool) -> None:
+        self.used -= self.freed + self.garbage * collect
+        self.freed, self.garbage = 0, self.garbage * (not collect)
 
     def memory(self) -> Memory:
         return Memory(self.used, 1_000)
@@ -53,6 +57,19 @@ def watch(world: World, disk: Disk, pressure: NodePressure) -> ResourceMonitor:
     return ResourceMonitor(
         cast(Environment, world), cast(Store, disk), pressure, leaderships, lambda: world.shared, shares_space=True
     )
+
+
+async def test_memory_of_requests_and_garbage_does_not_block_for_ever(autojump_clock: MockClock) -> None:
+    world, pressure = World(), NodePressure()
+    world.used, world.freed, world.garbage = 2_000, 300, 1_000
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch(world, Disk(), pressure).run)
+        await trio.sleep(1)
+        assert pressure.memory_percent == 116
+        pressure.input.held_bytes = 100
+        await trio.sleep(1)
+        assert pressure.memory_percent == 99
+        nursery.cancel_scope.cancel()
 
 
 async def test_disk_and_memory_pressure_reach_admission(autojump_clock: MockClock) -> None:

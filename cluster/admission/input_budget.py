@@ -1,0 +1,47 @@
+"""Bounds the requests that a node's connections hold together, as a share of its memory limit.
+
+Each connection also has a limit of its own, but many of them can outgrow a small node within a second.
+"""
+
+from __future__ import annotations
+
+HELD_SHARE = 8
+"""The held requests may take the memory limit divided by this."""
+CONNECTION_BYTES_MIN = 64 * 1024
+"""A connection that holds no more than this keeps reading, so that each one makes progress."""
+
+
+class InputBudget:
+    __slots__ = ("held_bytes", "memory_bytes_max", "unparsed_bytes")
+
+    def __init__(self) -> None:
+        self.memory_bytes_max = 0
+        """The node's memory limit, or 0 if it is unknown."""
+        self.held_bytes = 0
+        """Requests that are parsed and not answered."""
+        self.unparsed_bytes = 0
+        """Input that was read ahead."""
+
+    def share(self, divisor: int, size_bytes_max: int) -> int:
+        """Return a fraction of the memory limit, but at most `size_bytes_max`."""
+        return min(self.memory_bytes_max // divisor or size_bytes_max, size_bytes_max)
+
+
+class HeldInput:
+    """One connection's part of the budget."""
+
+    __slots__ = ("_budget", "_size_bytes", "_size_bytes_max")
+
+    def __init__(self, budget: InputBudget, size_bytes_max: int) -> None:
+        self._budget = budget
+        self._size_bytes = 0
+        self._size_bytes_max = size_bytes_max
+
+    def update(self, size_bytes: int) -> bool:
+        """Record what the connection holds now, and return whether it must stop reading. Close it with 0."""
+        budget = self._budget
+        budget.held_bytes += size_bytes - self._size_bytes
+        self._size_bytes = size_bytes
+        return size_bytes > CONNECTION_BYTES_MIN and (
+            size_bytes > self._size_bytes_max or 0 < budget.memory_bytes_max < budget.held_bytes * HELD_SHARE
+        )
