@@ -7,18 +7,23 @@ from __future__ import annotations
 
 HELD_SHARE = 8
 """The held requests may take the memory limit divided by this."""
+TRANSACTION_SHARE = 4
+LARGE_TRANSACTION_BYTES = 1024 * 1024
+"""A protocol's transactions may take the memory limit divided by the share. Only large ones are refused."""
 CONNECTION_BYTES_MIN = 64 * 1024
 """A connection that holds no more than this keeps reading, so that each one makes progress."""
 
 
 class InputBudget:
-    __slots__ = ("held_bytes", "memory_bytes_max", "unparsed_bytes")
+    __slots__ = ("held_bytes", "memory_bytes_max", "transaction_bytes", "unparsed_bytes")
 
     def __init__(self) -> None:
         self.memory_bytes_max = 0
         """The node's memory limit, or 0 if it is unknown."""
         self.held_bytes = 0
         """Requests that are parsed and not answered."""
+        self.transaction_bytes = 0
+        """Messages in AMQP transactions that are open or committing."""
         self.unparsed_bytes = 0
         """Input that was read ahead."""
 

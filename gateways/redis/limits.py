@@ -5,9 +5,7 @@ from typing import Final
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size in memory of a command."""
 QUEUED_BYTES_MAX: Final = 1024 * 1024 * 1024
-QUEUED_SHARE: Final = 4
-"""Maximum size in memory of all of a node's large transactions: this size, or the memory limit divided by this."""
-LARGE_TRANSACTION_BYTES: Final = 1024 * 1024
+"""Maximum size in memory of all of a node's large transactions, unless its share of the memory limit is less."""
 EXEC_REPLY_BYTES_MAX: Final = 256 * 1024 * 1024
 """Unread output above which the long replies of EXEC's remaining commands become errors."""
 ARGUMENTS_MAX: Final = 1024 * 1024

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 import trio
 
+from cluster.admission.input_budget import LARGE_TRANSACTION_BYTES, TRANSACTION_SHARE
 from gateways.common.limits import ListenerLimits
 from gateways.common.pipeline import PipelinedSession
 from gateways.common.session import Driver
@@ -92,11 +93,11 @@ class Transaction:
     failed: bool = False
 
     def add(self, request: Request, context: Context) -> None:
-        steps = self.size_bytes // limits.LARGE_TRANSACTION_BYTES
+        steps = self.size_bytes // LARGE_TRANSACTION_BYTES
         self.size_bytes += request.size_bytes
-        if self.size_bytes // limits.LARGE_TRANSACTION_BYTES > steps and not self.failed:
+        if self.size_bytes // LARGE_TRANSACTION_BYTES > steps and not self.failed:
             context.large_transactions[self] = self.size_bytes
-            limit_bytes = context.node.pressure.input.share(limits.QUEUED_SHARE, limits.QUEUED_BYTES_MAX)
+            limit_bytes = context.node.pressure.input.share(TRANSACTION_SHARE, limits.QUEUED_BYTES_MAX)
             if sum(context.large_transactions.values()) > limit_bytes:
                 del context.large_transactions[self]
                 self.requests.clear()

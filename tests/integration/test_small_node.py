@@ -2,8 +2,10 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
+import pika
 import pytest
 import redis
 from confluent_kafka import Producer
@@ -24,7 +26,9 @@ os.sysconf = lambda name: {MACHINE_BYTES} // real("SC_PAGE_SIZE") if name == "SC
 @pytest.fixture
 def broker(tmp_path):
     (tmp_path / "sitecustomize.py").write_text(SMALL_MACHINE)
-    with running_broker(tmp_path / "broker", env={"PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}) as broker:
+    with running_broker(
+        tmp_path / "broker", "--amqp", "127.0.0.1:0", env={"PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
+    ) as broker:
         with broker.native() as client:
             client.topic("burst")
         yield broker
@@ -60,7 +64,7 @@ def test_burst_is_stored_once(broker, publish):
     assert broker.client().xlen("burst") == CLIENTS * len(VALUES)
 
 
-def test_transactions_beyond_their_share_of_memory_are_refused(broker):
+def test_redis_transactions_beyond_their_share_of_memory_are_refused(broker):
     connections = [broker.client(single_connection_client=True) for _ in range(8)]
     for connection in connections:
         connection.execute_command("MULTI")
@@ -76,3 +80,24 @@ def test_transactions_beyond_their_share_of_memory_are_refused(broker):
     for connection in queued:
         connection.execute_command("EXEC")
     assert broker.client().xlen("burst") == 5 * len(VALUES)
+
+
+def test_amqp_transactions_beyond_their_share_of_memory_are_refused(broker):
+    def fill(connection):
+        channel = connection.channel()
+        channel.tx_select()
+        for value in VALUES:
+            channel.basic_publish("", "work", value)
+        channel.queue_declare("work", durable=True)  # its response shows that the messages were taken
+        return channel
+
+    with broker.native() as client, ExitStack() as stack:
+        parameters = pika.URLParameters(f"amqp://{broker.ready['amqp']}")
+        connections = [stack.enter_context(pika.BlockingConnection(parameters)) for _ in range(6)]
+        channels = [fill(each) for each in connections[:5]]
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="transactions on this node"):
+            fill(connections[5])
+        for channel in channels:
+            channel.tx_commit()
+        fill(connections[5]).tx_commit()
+        assert client.queue("work", create=False).backlog().records == 6 * len(VALUES)
