@@ -150,6 +150,7 @@ class Connection:
         self._no_majority: Unavailable | None = None  # says more than the errors of the missing nodes
         self._tags = 0
         self._collectors: dict[Callable[[], None], None] = {}
+        self._unsent: deque[Callback] | None = None  # set while a disconnect is being handled
         self._transport: Transport | None = None
         self._last_received_s = 0.0
         self._cleanups: deque[Callable[[], None]] = deque()
@@ -217,8 +218,13 @@ class Connection:
     def post(self, request: Request, callback: Callback, payload: Sequence[Buffer] = ()) -> None:
         """Send a request and invoke the callback once with its response or error.
 
-        Requires `up`. The callback may run outside any task and must not block.
+        Requires `up`, except in a callback or listener that runs because of a disconnect. That may see state from
+        before the disconnect, and its request fails as unsent. The callback may run outside any task and must not
+        block.
         """
+        if self._unsent is not None:
+            self._unsent.append(callback)
+            return
         assert self._core is not None, "posted without a connection"
         assert self._transport is not None, "set together with the core"
         self._core.request(request, callback, payload)
@@ -522,6 +528,7 @@ class Connection:
             "The connection was lost before the response arrived: the request may or may not have been "
             "carried out."
         )
+        unsent = self._unsent = deque()
         for callback in core.lost():
             callback(lost)
         for listener in list(self.listeners):
@@ -529,6 +536,9 @@ class Connection:
         collectors, self._collectors = self._collectors, {}
         for collect in collectors:
             collect()
+        while unsent:
+            unsent.popleft()(Unavailable("The connection was lost before the request was sent; nothing was done."))
+        self._unsent = None
         if math.isfinite(self.deadline_s):
             self.timers.call_later(self.deadline_s, self._wake_waiters)
 

@@ -367,7 +367,8 @@ class Attachment:
     def _tick(self, awake_s: float) -> None:
         if not self.closed:
             self._awake_s = awake_s
-            if not self._auto_extend and not self.has_claimed and self.connection.supports(FEATURE_SEEN):
+            may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)  # a lost ping ends up here
+            if may_release and not self._auto_extend and not self.has_claimed:
                 self._release_unseen(awake_s + self.lease_ms / 2000)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
             self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))

@@ -16,7 +16,19 @@ from plait.client.connection import DEAD_S
 from plait.client.environment import Outside
 from plait.wire.batch import read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
-from plait.wire.messages import FEATURE_WAIT, Commit, Consume, Create, Delete, Describe, Publish, Request, Settle
+from plait.wire.kinds import FEATURE_SEEN
+from plait.wire.messages import (
+    FEATURE_WAIT,
+    Commit,
+    Consume,
+    Create,
+    Delete,
+    Describe,
+    Ping,
+    Publish,
+    Request,
+    Settle,
+)
 from tests.unit.plait.client.peer import Peer, Verdict
 
 
@@ -262,6 +274,34 @@ async def test_requeued_message_is_redelivered(peer: Peer, autojump_clock: trio.
                 await message.ack()
                 break
         assert message.deliveries == 2
+
+
+async def test_consumer_survives_the_loss_of_its_ping(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+    peer.features = [FEATURE_SEEN]
+    async with connect(peer) as client:
+        queue = await client.queue("orders")
+        await queue.publish(b"one")
+        async with queue.consume(auto_extend=False) as consumer:
+            await trio.sleep(1)
+            peer.script = first_of(Ping, "lose")
+            autojump_clock.jump(DEAD_S / 2 + 30)  # the late timer pings, and would then release the unseen message
+            await trio.sleep(5)
+            await (await anext(consumer)).ack()
+            with trio.fail_after(5):
+                await consumer.flush()
+    assert (peer.count(Consume), peer.logs["orders"].acked) == (2, {0})
+
+
+async def test_request_from_the_callback_of_a_lost_one_fails_as_unsent(
+    peer: Peer, autojump_clock: trio.testing.MockClock
+) -> None:
+    async with connect(peer) as client:
+        connection, replies = client._connection, []
+        peer.script = first_of(Ping, "lose")
+        connection.post(Ping(0), lambda _: connection.post(Ping(0), replies.append))
+        await trio.sleep(1)
+        assert [type(each) for each in replies] == [plait.Unavailable]
+        assert await client.list() == []
 
 
 async def test_consumer_exit_requeues_unsettled_messages(
