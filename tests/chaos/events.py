@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter, deque
 from pathlib import Path
 
@@ -21,6 +22,8 @@ class Events:
         """Set on the first violation."""
         self.last: deque[str] = deque(maxlen=LAST_EVENTS)
         self._file = file.open("w", buffering=1)
+        self._folder = file.parent
+        self._handlers: list[logging.Handler] = []
         self._quiet = quiet
         self._begun_s = trio.current_time()
 
@@ -42,6 +45,14 @@ class Events:
         if not self._quiet:
             print(f"{self.now_s:7.0f} s  {text}", flush=True)
 
+    def client_log(self, name: str) -> logging.Logger:
+        """Return a logger that writes to a file beside the event log, which a failed run keeps."""
+        log, handler = logging.Logger(name), logging.FileHandler(self._folder / f"{name}.log")
+        handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+        log.addHandler(handler)
+        self._handlers.append(handler)
+        return log
+
     def reached(self, state: str) -> None:
         self.states[state] += 1
 
@@ -53,3 +64,5 @@ class Events:
 
     def close(self) -> None:
         self._file.close()
+        for handler in self._handlers:
+            handler.close()

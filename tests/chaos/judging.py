@@ -56,6 +56,7 @@ class Judge:
         with trio.move_on_after(LIVE_S) as limit:
             await self._come_right()
         if limit.cancelled_caught:
+            await world.kafka.describe_groups()
             self._events.break_promise(
                 f"not alive {LIVE_S:g} s after everything was healed: {self._stage} {self._told}"
             )

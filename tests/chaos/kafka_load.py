@@ -8,13 +8,14 @@ both consumers, at one offset.
 from __future__ import annotations
 
 import itertools
-import logging
 import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import closing, suppress
 
 import trio
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Message, Producer
+from confluent_kafka.admin import AdminClient
 
 from tests.chaos.events import Events
 
@@ -22,9 +23,14 @@ PAUSE_S = 0.05
 """Between two records."""
 PROTOCOLS = ("classic", "consumer")
 KAFKA_PARTITIONS = 3
+DESCRIBE_S = 10
 
 Position = tuple[int, int | None]
 """A partition and an offset, if it is known."""
+
+
+def _results(*futures: Future) -> list:
+    return [each.result() for each in futures]
 
 
 class KafkaLoad:
@@ -39,10 +45,11 @@ class KafkaLoad:
         self._flushed = trio.Event()
 
     def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
-        quiet = logging.Logger("librdkafka", logging.CRITICAL)  # it logs every refused connection
-        settings = {"bootstrap.servers": ",".join(addresses), "logger": quiet}
+        self._servers = {"bootstrap.servers": ",".join(addresses)}
+        settings = self._settings("producer", "broker,metadata,eos")
         nursery.start_soon(self._run, self._stop_producing, self._flushed, self._produce, settings)
         for protocol in PROTOCOLS:
+            settings = self._settings(protocol, "broker,metadata,topic,cgrp,consumer")
             nursery.start_soon(self._run, self._stop_consuming, trio.Event(), self._consume, settings, protocol)
 
     async def check(self, tell: Callable[[str], None]) -> None:
@@ -66,6 +73,26 @@ class KafkaLoad:
             self._events.break_promise(f"the Kafka producer did not retry {self._failed[0]}")
         if not confirmed:
             self._events.break_promise("no Kafka record was confirmed")
+
+    async def describe_groups(self) -> None:
+        """Add the groups' members and offsets to the event log, after a failed check."""
+        admin = AdminClient(self._servers | {"log_level": 0})
+        for group in (f"{self.name}-{protocol}" for protocol in PROTOCOLS):
+            described = admin.describe_consumer_groups([group], request_timeout=DESCRIBE_S)[group]
+            listed = admin.list_consumer_group_offsets(
+                [ConsumerGroupTopicPartitions(group)], request_timeout=DESCRIBE_S
+            )
+            try:
+                found, offsets = await trio.to_thread.run_sync(_results, described, listed[group])
+            except KafkaException as error:
+                self._events.note("group", group, error)
+                continue
+            members = [(each.member_id, each.assignment.topic_partitions) for each in found.members]
+            self._events.note("group", group, found.state, found.coordinator.id, members, offsets.topic_partitions)
+
+    def _settings(self, client: str, topics: str) -> dict[str, object]:
+        log = self._events.client_log(f"{self.name}-{client}")
+        return self._servers | {"logger": log, "debug": topics}
 
     async def _run(
         self, stop: threading.Event, ended: trio.Event, work: Callable[..., None], *arguments: object
