@@ -27,6 +27,8 @@ SIZES = {
     "delayed": 2000,
     "waiting": 2000,
     "held": 1000,
+    "idle-queues": 20,
+    "scrape-s": 0.2,
 }
 SMALL = ["--json", *(word for name, size in SIZES.items() for word in (f"--{name}", str(size)))]
 POLL_S = 0.05
@@ -54,6 +56,20 @@ FIGURES = {
         "with 2,000 messages waiting / empty",
         "1,000 messages of a dead consumer are with another, median of 1",
     ],
+    "scale": [
+        "one node, create and use 20 queues",
+        "one node, memory",
+        "one node, CPU to restart after an interrupted stop",
+        "one node, scrapes without queue metrics under load",
+    ],
+    "scale-failover": [
+        "three nodes, create and use 20 queues",
+        "three nodes, memory",
+        "three nodes, scrapes without queue metrics under load",
+        "one node killed, queues with a waiting publish serve",
+        "one node killed, all queues serve",
+        "one node killed, leaderships lost by the others",
+    ],
 }
 
 
@@ -67,7 +83,7 @@ def test_benchmark_part_reports_results_and_cleans_up(
     figures = {figure["what"]: figure for figure in json.loads(out)["figures"]}
     assert list(figures) == FIGURES[part]
     idle = {"20 queues, idle processor"}  # which may be nothing at all
-    assert all(figure["measured"] > 0 for what, figure in figures.items() if what not in idle)
+    assert all(each["measured"] > 0 for what, each in figures.items() if what not in idle and each["target"] != 0)
     assert list((tmp_path / "new").iterdir()) == []
 
 

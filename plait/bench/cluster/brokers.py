@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import time
 import urllib.request
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -17,6 +18,9 @@ SCRAPE_TIMEOUT_S = 30.0
 WAIT_TIMEOUT_S = 120.0
 """Timeout for the cluster to reach an expected state."""
 POLL_INTERVAL_S = 0.1
+IDLE_PERCENT = 5.0
+"""A node that uses less of a core for IDLE_S has finished its background work."""
+IDLE_S = 1.5
 
 
 class Brokers:
@@ -115,9 +119,14 @@ class Brokers:
         self._wait_until(condition, lambda: f"the (quiesced, total) replica counts are {found}")
         return [one for one, _ in found]
 
+    def wait_idle(self) -> None:
+        """Wait until no node has background work left. Raises BrokerFailed."""
+        self._wait_until(lambda: max(self.cpu_percent(IDLE_S)) < IDLE_PERCENT, lambda: "a node is still busy")
+
     def scrape(self, metric: str) -> list[float]:
         """Return a metric's value on each node. An unreachable node gives NaN, which fails every comparison."""
-        return [_scrape(node.http, metric) for node in self.nodes]
+        pages = (scrape_all(node.http) for node in self.nodes)
+        return [float("nan") if page is None else page.get(metric, 0) for page in pages]
 
     def cpu_s(self) -> list[float]:
         return [cpu_seconds(node.pid) for node in self.nodes]
@@ -166,15 +175,17 @@ def brokers(folder: Path, size: int, profiles: Path | None = None) -> Iterator[B
         cluster.kill()
 
 
-def _scrape(http: str, metric: str) -> float:
-    """Scrape a metric from one node, summed over all labels."""
+def scrape_all(http: str) -> dict[str, float] | None:
+    """Return one node's metrics, each summed over all labels, or None if the node is unreachable."""
     try:
         with urllib.request.urlopen(f"http://{http}/metrics", timeout=SCRAPE_TIMEOUT_S) as response:
             page = response.read().decode()
     except OSError:
-        return float("nan")
-    found = [line.rpartition(" ") for line in page.splitlines() if not line.startswith("#")]
-    return sum(float(value) for name, _, value in found if name.partition("{")[0] == metric)
+        return None
+    sums: defaultdict[str, float] = defaultdict(float)
+    for name, _, value in (line.rpartition(" ") for line in page.splitlines() if not line.startswith("#")):
+        sums[name.partition("{")[0]] += float(value)
+    return dict(sums)
 
 
 def _free_ports(count: int) -> list[int]:

@@ -21,6 +21,7 @@ class SizeFlags(Sizes):
 
     join_s: Annotated[float, IN_SECONDS] = Sizes.join_s
     idle_s: Annotated[float, IN_SECONDS] = Sizes.idle_s
+    scrape_s: Annotated[float, IN_SECONDS] = Sizes.scrape_s
 
 
 @sigterm_interrupts()
@@ -34,13 +35,14 @@ def cluster(
 ) -> int:
     """Benchmark a local cluster of three brokers with three replicas.
 
-    Brokers and clients run as separate processes, and all writes are synced. A run takes about twenty minutes.
+    Brokers and clients run as separate processes, and all writes are synced. A run takes about half an hour.
 
     Parameters
     ----------
     only
         Benchmarks to run, separated by commas: batched (publish throughput), through (publishing via a follower),
-        failover, join (adding a node), queues (creating many), delivery (consuming from queues).
+        failover, join (adding a node), queues (creating many), delivery (consuming from queues), scale (many idle
+        queues on one node), scale-failover (the same on three nodes, one of which is killed).
     data
         Directory for temporary data, on the disk to be measured.
     profile

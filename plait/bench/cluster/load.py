@@ -1,7 +1,7 @@
 """Client process of the cluster benchmark: python -m plait.bench.cluster.load JOB_JSON [PROFILE_FILE].
 
 The client prints {"ready":1}, waits for a line on stdin, then prints progress samples and a result as JSON lines.
-Closing stdin stops the `stream` scenario. Times come from time.perf_counter, which all processes share on Linux.
+Closing stdin stops `stream` and `scatter`. Times come from time.perf_counter, which all processes share on Linux.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import msgspec
 from plait import Client, Topic, connect
 from plait.bench.cluster.delivery_load import DELIVERY_SCENARIOS
 from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Job, JobResult, ProgressSample, report, wait_for_start
+from plait.bench.cluster.scale_load import SCALE_SCENARIOS
 from plait.bench.harness.run import profiled
 from plait.bench.single.load import CONNECT_TIMEOUT_S, values
 
@@ -127,6 +128,7 @@ SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[JobResult]]] = {
     "failover": failover,
     "create": create,
     **DELIVERY_SCENARIOS,
+    **SCALE_SCENARIOS,
 }
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import anyio
 import msgspec
 
-PARTS = ("batched", "through", "failover", "join", "queues", "delivery")
+PARTS = ("batched", "through", "failover", "join", "queues", "delivery", "scale", "scale-failover")
 """The benchmarks that --only can select, in run order."""
 
 
@@ -45,6 +45,14 @@ class ClusterTargets:
     """Maximum failover time of a queue with a large backlog, as a multiple of an empty queue's."""
     redelivery_s: float = 1
     """Time from a consumer's death until all its messages are redelivered."""
+    scale_mib: float = 300
+    """Memory per node with 10,000 idle queues, each of which has been used."""
+    scale_restart_s: float = 10
+    """CPU time of a node with those queues to restart after an interrupted stop."""
+    scale_waiting_s: float = 3
+    """Time from killing a node until one of its queues accepts a publish that was waiting."""
+    scale_all_s: float = 20
+    """Time from killing a node until every queue has accepted a publish."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +76,8 @@ class ClusterWorkload:
     """Delivery delay of each message when measuring the throughput of delayed messages."""
     due_messages: int = 300
     """Number of delayed messages whose lateness is measured."""
+    waiting_queues: int = 10
+    """Queues of a killed node that have a publish waiting, among many idle ones."""
 
 
 CLUSTER_TARGETS = ClusterTargets()
@@ -100,6 +110,10 @@ class Sizes:
     """Number of messages in the queue when measuring failover with a large backlog."""
     held: int = 100_000
     """Unacknowledged messages that a consumer holds when it is killed to time redelivery; at most 100,000."""
+    idle_queues: int = 10_000
+    """Number of queues in the scale and scale-failover benchmarks."""
+    scrape_s: float = 20.0
+    """Seconds for which the metrics of those queues are scraped under load."""
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -113,6 +127,8 @@ class Job(msgspec.Struct, frozen=True):
     partitions: int = 1
     kill_pid: int = 0
     """The process to kill in a failure scenario."""
+    kill_node: int = 0
+    """The node ID of that process."""
     busy_s: float = 0.0
     """Duration of background publishing before the kill. With 0 the cluster is idle."""
     option: str = ""

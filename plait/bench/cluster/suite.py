@@ -11,6 +11,7 @@ from plait.bench.cluster.brokers import POLL_INTERVAL_S, Brokers, brokers
 from plait.bench.cluster.clients import clients, combined_rate, cpu_cost, rate_between
 from plait.bench.cluster.delivery_suite import DeliverySuite
 from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Job, Sizes
+from plait.bench.cluster.scale_suite import ScaleSuite
 from plait.bench.harness.results import Measurement
 from plait.bench.single.suite import LoadFailed
 from plait.cli.common.output import Progress
@@ -33,6 +34,7 @@ class ClusterSuite:
         self._folder = folder
         self._sizes = sizes
         self._profiles = profiles
+        scale = ScaleSuite(folder, sizes, profiles)
         self.parts: dict[str, Callable[[], Iterator[Measurement]]] = {
             "batched": self.batched,
             "through": self.through,
@@ -40,6 +42,8 @@ class ClusterSuite:
             "join": self.join,
             "queues": self.queues,
             "delivery": DeliverySuite(folder / "delivery", sizes, profiles).measure,
+            "scale": scale.one_node,
+            "scale-failover": scale.three_nodes,
         }
 
     def batched(self) -> Iterator[Measurement]:

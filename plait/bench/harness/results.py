@@ -29,13 +29,15 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def ratio(self) -> float | None:
         """The result relative to the target: 1 meets it, and higher is better."""
-        if self.target is None or not self.measured:
+        if not self.target or not self.measured:
             return None
         return self.target / self.measured if self.at_most else self.measured / self.target
 
     @property
     def reached(self) -> bool | None:
-        """Whether the target is met, or None if there is no target or the measured value is 0."""
+        """Whether the target is met, or None if there is no target or only the measured value is 0."""
+        if self.target == 0:
+            return self.measured == 0
         return None if self.ratio is None else self.ratio >= 1
 
     def row(self) -> dict[str, Any]:
