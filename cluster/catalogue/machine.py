@@ -13,6 +13,7 @@ import cbor2
 
 from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
+from cluster.catalogue.command_features import feature_to_apply
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
 from cluster.catalogue.keys import STRINGS_TOPIC, Keys
 from cluster.catalogue.subscriptions import Subscriptions
@@ -35,7 +36,6 @@ from cluster.model.commands import (
     ResizeTopic,
     SetLiveness,
     decode_command,
-    feature_of,
 )
 from cluster.model.definition_commands import (
     ChangeClusterSettings,
@@ -381,7 +381,7 @@ class Catalogue:
     # Topics
 
     def _create(self, command: CreateTopic) -> Topic:
-        needed = feature_of(command)
+        needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         wanted = self._topics.check_create(command)
         if isinstance(wanted, Topic):
@@ -403,7 +403,7 @@ class Catalogue:
         return topic
 
     def _resize(self, command: ResizeTopic) -> Topic:
-        needed = feature_of(command)
+        needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_resize(command)
         if settings == topic.settings:
@@ -414,7 +414,7 @@ class Catalogue:
         return self._topics.update(topic, settings, groups)
 
     def _change(self, command: ChangeTopic) -> Topic:
-        needed = feature_of(command)
+        needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_change(command)
         if settings == topic.settings:
@@ -450,7 +450,7 @@ class Catalogue:
 
     def _change_subscriptions(self, command: SubscriptionCommand) -> Topic | None:
         """Apply a subscription command. Return the topic if its subscriptions changed."""
-        needed = feature_of(command)
+        needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         has_parity = self.features >= PARITY_FEATURE
         topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_parity)
@@ -460,7 +460,7 @@ class Catalogue:
         return self._topics.by_id(topic_id)
 
     def _define(self, command: Definition | AccountCommand | ChangeClusterSettings) -> None:
-        needed = feature_of(command)
+        needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         if isinstance(command, ChangeClusterSettings):
             changed = self.shared_settings.change(command.values, command.reset)
@@ -478,7 +478,7 @@ class Catalogue:
             self.features_used = max(self.features_used, needed)
 
     def _change_keys(self, command: KeyCommand) -> None:
-        needed = feature_of(command)
+        needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         now_ms = max(self.log_time_ms, command.log_time_ms)
         if isinstance(command, ExpireKeys):
@@ -489,7 +489,7 @@ class Catalogue:
         self.features_used = max(self.features_used, needed)
 
     def _move_strings(self, command: MoveStrings) -> Topic:
-        check_features(feature_of(command), self.features)
+        check_features(feature_to_apply(command), self.features)
         topic = self._topics.get(STRINGS_TOPIC)
         if topic is None:
             settings = settings_from("topic", {"partitions": 1, "retention_ms": None})

@@ -30,7 +30,8 @@ from cluster.model.subscription_commands import (
     Subscribe,
     SubscriptionCommand,
 )
-from cluster.model.topic_settings import feature_of_partitions, feature_of_settings
+from cluster.model.subscription_settings import SubscriptionSettings
+from cluster.model.topic_settings import KINDS, declared_feature, feature_of_partitions, feature_of_settings
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
@@ -270,31 +271,32 @@ _FIELD_TYPES = {kind: _field_types(kind) for kind in _NUMBERS}
 
 
 def feature_of(command: Command) -> int:
-    """Return the feature level required to propose a command.
+    """Return the feature level that a command's kind, names and topic or subscription settings require.
 
-    The catalogue checks it too, so a name that an older version logged and refused is refused again on replay.
+    cluster/catalogue/command_features.py adds the levels of cluster settings.
     """
     names = [command.name] if isinstance(command, CreateTopic | Subscribe) else []
     if isinstance(command, CreateTopic | ChangeTopic | Subscribe):
         names.append(command.settings.get("dead_letter", ""))
-    return max([_feature_of_kind(command), *map(feature_of_name, names)])
+    return max([_feature_of_kind(command), _feature_of_settings(command), *map(feature_of_name, names)])
+
+
+def _feature_of_settings(command: Command) -> int:
+    if isinstance(command, CreateTopic):
+        return feature_of_settings(command.kind, command.settings)
+    if isinstance(command, ChangeTopic):
+        return max(feature_of_settings(kind, command.settings) for kind in KINDS)
+    if isinstance(command, Subscribe | ChangeSubscription):
+        return declared_feature(SubscriptionSettings, command.settings)
+    return FIRST_FEATURE
 
 
 def _feature_of_kind(command: Command) -> int:
-    if isinstance(command, CreateTopic):
-        return feature_of_settings(command.kind, command.settings)
-    if isinstance(command, ChangeClusterSettings) and "max_transaction_timeout_ms" in (
-        *command.values,
-        *command.reset,
-    ):
-        return PARITY_FEATURE
     if isinstance(command, ResizeTopic):
         return feature_of_partitions(command.partitions)
     if isinstance(command, MoveStrings):
         return PARITY_FEATURE
     if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):
-        return ACCOUNTING_FEATURE
-    if isinstance(command, ChangeTopic) and "max_age_ms" in command.settings:
         return ACCOUNTING_FEATURE
     if type(command) in ACCOUNT_NUMBERS:
         return AUTHENTICATION_FEATURE

@@ -7,10 +7,11 @@ position is ignored.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any
 
-from cluster.model.topic_settings import check_optional_queue, integer_check
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.topic_settings import Check, check_optional_queue, integer_check
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
@@ -22,20 +23,43 @@ _CREATION_ONLY = ("start", "start_ms")
 _CHANGEABLE = ("max_deliveries", "dead_letter")
 
 
+def _start(name: str, value: Any) -> Any:
+    if value in ("beginning", "end") or (type(value) is int and 0 <= value <= QUANTITY_MAX):
+        return value
+    raise SettingInvalid(f"setting {name} must be beginning, end or an offset, not {value!r:.100}")
+
+
+def _boolean(name: str, value: Any) -> Any:
+    if type(value) is not bool:
+        raise SettingInvalid(f"setting {name} must be true or false, not {value!r:.100}")
+    return value
+
+
+def _filter(name: str, value: Any) -> Any:
+    return None if value is None else filter_from(value)
+
+
+def _setting(default: Any, check: Check, since: int = EXTENDED_OPERATIONS_FEATURE) -> Any:
+    return field(default=default, metadata={"check": check, "since": since})
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionSettings:
-    start: Start = "beginning"
+    start: Start = _setting("beginning", _start)  # noqa: RUF009 - returns a field()
     """The start position in existing partitions. Partitions added later are read from the beginning."""
-    start_ms: int | None = None
+    start_ms: int | None = _setting(None, integer_check(0, QUANTITY_MAX, "milliseconds", optional=True))
     """Start at the first record at or after this Unix time. Overrides `start`."""
-    durable: bool = True
+    durable: bool = _setting(True, _boolean)
     """If false, the subscription is deleted when its last consumer leaves."""
-    max_deliveries: int | None = None
+    max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
     """Deliveries after which a record is dead-lettered or discarded. None means unlimited."""
-    dead_letter: str | None = None
+    dead_letter: str | None = _setting(None, check_optional_queue)
     """The dead-letter queue. If None, failed records are discarded."""
-    filter: Filter | None = None
+    filter: Filter | None = _setting(None, _filter)  # noqa: RUF009 - returns a field()
     """If set, only matching records are delivered and the rest are skipped."""
+
+
+_CHECKS: dict[str, Check] = {each.name: each.metadata["check"] for each in fields(SubscriptionSettings)}
 
 
 def subscription_settings_from(given: Mapping[str, Any]) -> SubscriptionSettings:
@@ -84,29 +108,3 @@ def check_same(name: str, existing: SubscriptionSettings, given: Mapping[str, An
                 f"subscription {name} exists with other settings: {key} is {current!r}, not {other!r}; "
                 f"nothing was changed: leave it out, or {fix}"
             )
-
-
-def _start(name: str, value: Any) -> Any:
-    if value in ("beginning", "end") or (type(value) is int and 0 <= value <= QUANTITY_MAX):
-        return value
-    raise SettingInvalid(f"setting {name} must be beginning, end or an offset, not {value!r:.100}")
-
-
-def _boolean(name: str, value: Any) -> Any:
-    if type(value) is not bool:
-        raise SettingInvalid(f"setting {name} must be true or false, not {value!r:.100}")
-    return value
-
-
-def _filter(name: str, value: Any) -> Any:
-    return None if value is None else filter_from(value)
-
-
-_CHECKS = {
-    "start": _start,
-    "start_ms": integer_check(0, QUANTITY_MAX, "milliseconds", optional=True),
-    "durable": _boolean,
-    "max_deliveries": integer_check(1, DELIVERIES_MAX, "deliveries", optional=True),
-    "dead_letter": check_optional_queue,
-    "filter": _filter,
-}

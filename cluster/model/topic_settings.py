@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields
 from difflib import get_close_matches
 from typing import Any, Literal
@@ -380,10 +380,15 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 
 
 def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
-    """Return the feature level required to create a topic or queue with these settings."""
-    known = fields(_CLASSES[kind]) if kind in KINDS else ()
-    levels: list[int] = [each.metadata["since"] for each in known if each.name in mapping]
-    return max([feature_of_partitions(mapping.get("partitions")), *levels])
+    """Return the feature level required to give a topic or queue these settings, at creation or later."""
+    declared = declared_feature(_CLASSES[kind], mapping) if kind in KINDS else FIRST_FEATURE
+    return max(declared, feature_of_partitions(mapping.get("partitions")))
+
+
+def declared_feature(settings: type[Any], names: Collection[object]) -> int:
+    """Return the highest `since` level that a settings dataclass declares for the fields in `names`."""
+    levels: list[int] = [each.metadata["since"] for each in fields(settings) if each.name in names]
+    return max(levels, default=FIRST_FEATURE)
 
 
 def feature_of_partitions(count: object) -> int:

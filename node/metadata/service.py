@@ -18,6 +18,7 @@ import structlog
 import trio
 
 from cluster.catalogue.cluster_settings import validate_change
+from cluster.catalogue.command_features import feature_to_propose
 from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import (
@@ -33,7 +34,6 @@ from cluster.model.commands import (
     RegisterNode,
     ResizeTopic,
     encode_command,
-    feature_of,
 )
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import check_features
@@ -294,7 +294,7 @@ class Metadata:
     async def submit(self, command: Command) -> Value:
         """Submit a command and wait until the local catalogue has applied it. Raises the command's error."""
         # Check before proposing: a node that cannot decode a log entry has to stop at it.
-        check_features(feature_of(command), self.catalogue.features)
+        check_features(feature_to_propose(command), self.catalogue.features)
         leader = self._remote_leader()
         payload = encode_command(command)
         if leader:

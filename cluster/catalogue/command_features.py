@@ -1,0 +1,30 @@
+"""The feature level that a catalogue command needs when it is proposed and when it is applied."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from cluster.catalogue.cluster_settings import ClusterSettings
+from cluster.model.commands import ChangeTopic, Command, feature_of
+from cluster.model.definition_commands import ChangeClusterSettings
+from cluster.model.topic_settings import declared_feature
+
+_CHANGED_AT_LEVEL_5 = (
+    *("timestamps", "attributes", "max_priority"),
+    *("dead_letter_exchange", "dead_letter_routing_key", "dead_letter_namespace"),
+)
+"""Level 6 settings that version 0.1 let a level 5 cluster change. Its logs may hold such changes."""
+
+
+def feature_to_propose(command: Command) -> int:
+    if isinstance(command, ChangeClusterSettings):
+        return max(feature_of(command), declared_feature(ClusterSettings, [*command.values, *command.reset]))
+    return feature_of(command)
+
+
+def feature_to_apply(command: Command) -> int:
+    """Return the level that the catalogue checks, so that a logged command has the same outcome on replay."""
+    if isinstance(command, ChangeTopic):
+        checked = {name: value for name, value in command.settings.items() if name not in _CHANGED_AT_LEVEL_5}
+        command = replace(command, settings=checked)
+    return feature_to_propose(command)
