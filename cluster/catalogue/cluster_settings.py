@@ -47,14 +47,25 @@ Value = int | None
 
 
 def _setting(
-    default: Value, check: Check, unit: str, description: str, overridden_by: str = "", since: int = DEFINITIONS_FEATURE
+    default: Value,
+    check: Check,
+    unit: str,
+    description: str,
+    overridden_by: str = "",
+    since: int = DEFINITIONS_FEATURE,
 ) -> Any:
     metadata = {"check": check, "unit": unit, "description": description, "over": overridden_by, "since": since}
     return field(default=default, metadata=metadata)
 
 
 def _number(
-    default: int, low: int, high: int, unit: str, description: str, overridden_by: str = "", since: int = DEFINITIONS_FEATURE
+    default: int,
+    low: int,
+    high: int,
+    unit: str,
+    description: str,
+    overridden_by: str = "",
+    since: int = DEFINITIONS_FEATURE,
 ) -> Any:
     return _setting(default, integer_check(low, high, unit), unit, description, overridden_by, since)
 

@@ -50,6 +50,7 @@ from cluster.model.features import (
     PARITY_FEATURE,
     check_features,
 )
+from cluster.model.kafka_configs import created_by_kafka
 from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -198,6 +199,14 @@ class Catalogue:
     @property
     def assignments(self) -> Assignments:
         return self._assignments
+
+    def replication_factor(self, settings: Settings, nodes: int) -> int | None:
+        """Return the replicas that a topic's partitions should have on `nodes` nodes, or None for the default.
+
+        In Kafka, two replicas survive the loss of one node. A Raft group needs three for that.
+        """
+        is_kafka_pair = settings.replicas == 2 and created_by_kafka(settings.attributes or {})
+        return 3 if is_kafka_pair and nodes >= 3 and self.features_used >= PARITY_FEATURE else settings.replicas
 
     def group_is_deleted(self, group: int) -> bool:
         """Return whether a Raft group's topic was deleted, so that its data may be removed.
@@ -430,8 +439,8 @@ class Catalogue:
 
     def _new_groups(self, count: int, settings: Settings, avoid: Sequence[int]) -> tuple[int, ...]:
         groups = self._topics.allocate_groups(count)
-        wanted, default = settings.replicas, self.settings.default_replicas
         loads = self._candidates(avoid)
+        wanted, default = self.replication_factor(settings, len(loads)), self.settings.default_replicas
         if self.features_used >= ACCOUNTING_FEATURE:
             loads = [load for load in loads if load.node == pinned_node(settings)] or loads
         for group in groups:

@@ -1,7 +1,7 @@
 """Rebalancing: move replicas off dead or draining nodes, and even out replicas and leaders.
 
 The controller plans one group at a time. Each plan updates the node loads immediately, so that consecutive plans
-do not all choose the same node.
+do not all choose the same node. A plan that would leave a group weaker because a node is down is deferred.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from cluster.placement.placer import REPLICAS_DEFAULT, NodeLoad, metadata_voters
 
 IMBALANCE_THRESHOLD = 2
 """Minimum difference in replica or leader count that justifies a move."""
+RACK_SAFE_VOTERS = 3
+"""The fewest voters that can survive the loss of a rack."""
 
 
 class ClusterLoad:
@@ -33,8 +35,11 @@ class ClusterLoad:
         self._states = {node.node_id: node.state for node in nodes}
         self.healthy = {node.node_id for node in nodes if node.state == "active" and not node.dead}
         """Nodes that are active and not declared dead. Their replicas may stay."""
-        self.eligible = {node for node in self.healthy if node in up}
+        self.up = set(up)
+        self.eligible = self.healthy & self.up
         """Healthy, reachable nodes, which may receive new replicas."""
+        self.absent = {node.node_id for node in nodes if node.state == "active"} - self.up
+        """Active nodes that are down, and could take replicas if they returned."""
 
     @property
     def size(self) -> int:
@@ -52,6 +57,10 @@ class ClusterLoad:
         """Return whether a node may host replicas and lead."""
         return node in self.healthy
 
+    def has_majority(self, placements: Sequence[Placement]) -> bool:
+        """Return whether most of the voters are up."""
+        return sum(1 if node in self.up else -1 for node, votes in placements if votes) > 0
+
     def candidates(self, existing: Collection[int]) -> list[NodeLoad]:
         """Return the nodes that can receive a replica, other than the `existing` ones."""
         return [self.loads[node] for node in sorted(self.eligible) if node not in existing]
@@ -61,43 +70,123 @@ def plan_reassignment(
     assignment: Assignment, replicas: int | None, cluster: ClusterLoad
 ) -> list[Placement] | None:
     """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
-    voters, learners = cluster.replica_counts(replicas, cluster.size)
-    current = assignment.nodes
-    chosen = _kept(assignment, voters + learners, cluster)
-    chosen += [
-        load.node
-        for load in pick(voters + learners - len(chosen), cluster.candidates(current), _loads(cluster, chosen))
-    ]
-    spare = [node for node in current if not cluster.is_healthy(node) and cluster.may_keep(node)]
-    chosen += spare[: voters + learners - len(chosen)]
-    if not chosen:
-        return None
-    if set(chosen) == set(current):
-        chosen = _best_swap(chosen, cluster)
-    placements = _ordered(assignment, chosen, cluster.replica_counts(replicas, len(chosen))[0], cluster)
-    if placements == list(assignment.placements):
+    placements, is_safe = _best_placement(assignment, replicas, cluster)
+    if not is_safe or placements == list(assignment.placements):
         return None
     _update_loads(assignment, placements, cluster)
     return placements
 
 
+def plan_metadata_reassignment(assignment: Assignment, cluster: ClusterLoad) -> list[Placement] | None:
+    """Return a better placement for the metadata group, which spans all nodes, or None to leave it."""
+    placements, is_safe = _best_metadata_placement(assignment, cluster)
+    return placements if is_safe and placements != list(assignment.placements) else None
+
+
+def is_deferred(assignment: Assignment, replicas: int | None, cluster: ClusterLoad) -> bool:
+    """Return whether a change of the group's replicas waits for a node that is down."""
+    return not _best_placement(assignment, replicas, cluster)[1]
+
+
+def is_metadata_deferred(assignment: Assignment, cluster: ClusterLoad) -> bool:
+    return not _best_metadata_placement(assignment, cluster)[1]
+
+
 def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster: ClusterLoad) -> bool:
-    """Return whether `assignment` has a voter on a dead or draining node that does not vote in `placements`."""
+    """Return whether an unfinished reassignment should go to `placements` instead.
+
+    It should if most of its voters are down, or if it needs a voter on a dead or draining node.
+    """
+    if cluster.has_majority(placements) and not cluster.has_majority(assignment.placements):
+        return True
     voting = {node for node, votes in placements if votes}
     return any(
         each.votes and not cluster.is_healthy(each.node) and each.node not in voting for each in assignment.target
     )
 
 
-def plan_metadata_reassignment(assignment: Assignment, cluster: ClusterLoad) -> list[Placement] | None:
-    """Return a better placement for the metadata group, which spans all nodes, or None to leave it."""
+def _best_placement(
+    assignment: Assignment, replicas: int | None, cluster: ClusterLoad
+) -> tuple[list[Placement], bool]:
+    """Return the best placement on the nodes available now, and whether the group may move to it."""
+    count = sum(cluster.replica_counts(replicas, cluster.size))
+    current = assignment.nodes
+    chosen = _kept(assignment, count, cluster)
+    chosen += [
+        load.node for load in pick(count - len(chosen), cluster.candidates(current), _loads(cluster, chosen))
+    ]
+    spare = [node for node in current if not cluster.is_healthy(node) and cluster.may_keep(node)]
+    chosen += sorted(spare, key=lambda node: node not in cluster.up)[: count - len(chosen)]
+    if not chosen:
+        return list(assignment.placements), not cluster.absent
+    if set(chosen) == set(current):
+        chosen = _best_swap(chosen, cluster)
+    placements = _ordered(assignment, chosen, cluster.replica_counts(replicas, len(chosen))[0], cluster)
+    voters, learners = cluster.replica_counts(replicas, len(cluster.absent.union(chosen)))
+    copies = min(voters + learners, len(cluster.up.intersection(current)))
+    keeps_copies = len(cluster.up.intersection(chosen)) >= copies
+    return placements, keeps_copies and _keeps_votes(assignment, placements, voters, cluster)
+
+
+def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tuple[list[Placement], bool]:
     nodes = [node for node in assignment.nodes if cluster.may_keep(node) or _needs_catalogue(node, cluster)]
     nodes += sorted(cluster.eligible - set(assignment.nodes))  # nodes reactivated after they began leaving
-    candidates = [node for node in nodes if node in cluster.eligible or node in assignment.voters.values()]
-    ranked = sorted(candidates, key=lambda node: _rank(assignment, node, cluster))
-    voting = set(ranked[: metadata_voters(len(candidates))])
-    placements = [Placement(node, node in voting) for node in nodes]
-    return None if placements == list(assignment.placements) or not voting else placements
+    voted = set(assignment.voters.values())
+    candidates = [node for node in nodes if node in cluster.eligible or node in voted]
+    if not candidates:
+        return list(assignment.placements), not cluster.absent
+    wanted = len(_metadata_voters(cluster.absent.intersection(nodes).union(candidates), voted, cluster, ()))
+    # A voter that restarts keeps its vote, unless the group would be too weak with it.
+    for down in ((), set(candidates) - cluster.up):
+        voting = _metadata_voters(candidates, voted, cluster, down)
+        placements = [Placement(node, node in voting) for node in nodes]
+        if _keeps_votes(assignment, placements, wanted, cluster):
+            return placements, True
+    return placements, False
+
+
+def _keeps_votes(
+    assignment: Assignment, placements: Sequence[Placement], wanted: int, cluster: ClusterLoad
+) -> bool:
+    """Return whether a move keeps a live majority, and as many live voters as the group has or should have."""
+    if cluster.has_majority(assignment.placements) and not cluster.has_majority(placements):
+        return False
+    before, after = (
+        sum(votes and node in cluster.up for node, votes in each) for each in (assignment.placements, placements)
+    )
+    return after >= min(wanted, before)
+
+
+def _metadata_voters(
+    candidates: Collection[int], voted: Collection[int], cluster: ClusterLoad, avoid: Collection[int]
+) -> list[int]:
+    """Choose the catalogue's voters. Three are better than five if only three survive the loss of any rack."""
+    voters = _choose_voters(metadata_voters(len(candidates)), candidates, voted, cluster, avoid)
+    fewer = voters[:RACK_SAFE_VOTERS]
+    return fewer if _survives_rack_loss(fewer, cluster) and not _survives_rack_loss(voters, cluster) else voters
+
+
+def _survives_rack_loss(voters: Sequence[int], cluster: ClusterLoad) -> bool:
+    racks = Counter(load.rack for load in _loads(cluster, voters) if load.rack)
+    return 2 * max(racks.values(), default=0) < len(voters)
+
+
+def _choose_voters(
+    count: int, nodes: Collection[int], voted: Collection[int], cluster: ClusterLoad, avoid: Collection[int]
+) -> list[int]:
+    """Prefer nodes outside `avoid`, then healthy nodes, then distinct racks, then current voters."""
+    racks = {load.node: load.rack for load in _loads(cluster, nodes)}
+    taken: Counter[str] = Counter()
+
+    def rank(node: int) -> tuple[bool, bool, int, bool, bool, int]:
+        shared = taken[racks[node]] if racks.get(node) else 0
+        return node in avoid, not cluster.is_healthy(node), shared, node not in voted, node not in cluster.up, node
+
+    chosen: list[int] = []
+    for _ in range(min(count, len(nodes))):
+        chosen.append(min((node for node in nodes if node not in chosen), key=rank))
+        taken[racks.get(chosen[-1], "")] += 1
+    return chosen
 
 
 def _needs_catalogue(node: int, cluster: ClusterLoad) -> bool:
@@ -105,15 +194,10 @@ def _needs_catalogue(node: int, cluster: ClusterLoad) -> bool:
     return node in cluster.loads and cluster.loads[node].held > 1
 
 
-def _rank(assignment: Assignment, node: int, cluster: ClusterLoad) -> tuple[bool, bool, int]:
-    """Return the sort key for metadata voters: healthy nodes first, then current voters."""
-    return not cluster.is_healthy(node), node not in assignment.voters.values(), node
-
-
 def _kept(assignment: Assignment, count: int, cluster: ClusterLoad) -> list[int]:
     """Return up to `count` healthy nodes that should keep their replicas."""
     healthy = [each for each in assignment.target if cluster.is_healthy(each.node)]
-    healthy.sort(key=lambda each: (not each.votes, cluster.loads[each.node].replicas))
+    healthy.sort(key=lambda each: (each.node not in cluster.up, not each.votes, cluster.loads[each.node].replicas))
     return [each.node for each in healthy[:count]]
 
 
@@ -157,6 +241,9 @@ def _ordered(assignment: Assignment, chosen: Sequence[int], voters: int, cluster
         chosen,
         key=lambda node: (not cluster.is_healthy(node), node not in voted, order.get(node, len(order)), node),
     )
+    if voters < len(chosen):
+        voting = _choose_voters(voters, chosen, voted, cluster, set(chosen) - cluster.up)
+        ranked.sort(key=lambda node: node not in voting)
     first = _leader(assignment, ranked[:voters], cluster)
     ranked.remove(first)
     return [Placement(node, number < voters) for number, node in enumerate([first, *ranked])]
@@ -164,7 +251,7 @@ def _ordered(assignment: Assignment, chosen: Sequence[int], voters: int, cluster
 
 def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad) -> int:
     candidates = [node for node in voters if cluster.is_healthy(node)] or list(voters)
-    least_loaded = min(candidates, key=lambda node: (_preferred(cluster, node), node))
+    least_loaded = min(candidates, key=lambda node: (node not in cluster.up, _preferred(cluster, node), node))
     current = assignment.preferred
     if (
         current in candidates

@@ -115,12 +115,23 @@ async def describe_topic_partitions(request: Request) -> Response:
     return {"topics": described}
 
 
+def _listed(replicas: dict[int, bool], topic: TopicView, leader: int) -> dict[int, bool]:
+    """Leave out the third replica that a topic with replication factor 2 has.
+
+    Tools such as Terraform take the length of the list for the factor, and would try to correct a 3.
+    """
+    if topic.settings.replicas != 2 or len(replicas) <= 2:
+        return replicas
+    first, second, *others = replicas
+    return {node: replicas[node] for node in (first, leader if leader in others else second)}
+
+
 def _describe(request: Request, topic: TopicView, with_rights: bool, page: slice | None = None) -> Response:
     topology, topics = request.broker.topology, request.session.state(Topics)
     partitions = []
     for number in range(topic.partitions)[page or slice(None)]:
         leader, epoch = topics.leader(topic, number)
-        replicas = topology.replicas(topic, number)
+        replicas = _listed(topology.replicas(topic, number), topic, leader)
         partitions.append(
             {
                 "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,

@@ -4,12 +4,15 @@ New replicas join as learners and catch up at a throttled rate. The voters then 
 leader reports completion to the catalogue. Each step follows from the group's current membership, so a new leader
 resumes an interrupted reassignment.
 
+A node can go down after the controller has planned a move. Before the voters change, the leader therefore appends
+a probe entry, and waits until a majority of the new voters has stored it.
+
 A local replica that has lost acknowledged data asks the catalogue for a replacement until it gets one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import structlog
@@ -31,6 +34,8 @@ GROUPS_PER_ROUND = 32
 """Maximum Raft groups whose reassignment is advanced in one periodic check."""
 CAUGHT_UP_LAG_ENTRIES = 1_024
 """Maximum log entries by which a new replica may trail the leader and still be promoted to voter."""
+PROBE_MS = 2_000
+"""Age at which a probe no longer shows that the replicas that stored it are up."""
 
 
 class Reassigner(Actor):
@@ -49,6 +54,7 @@ class Reassigner(Actor):
         self._in_flight: dict[int, None] = {}  # groups with a step in flight
         self._lost: dict[int, int] = {}  # local replicas to replace, by group
         self._learners: dict[int, LearnerTracker] = {}  # by group
+        self._probes: dict[int, int] = {}  # monotonic ns at which the latest membership entry was appended
 
     def on_leadership(self, group: Group, leads: bool) -> None:
         """Record whether this node leads `group`, and request a new replica if the local one has lost data."""
@@ -58,6 +64,7 @@ class Reassigner(Actor):
         else:
             self._led.pop(group.group, None)
             self._pending.pop(group.group, None)
+            self._probes.pop(group.group, None)
             if self._learners.pop(group.group, None) is not None:
                 group.set_throttled(())
         if group.lost and group.group != METADATA_GROUP and self._lost.get(group.group) != group.replica:
@@ -78,6 +85,8 @@ class Reassigner(Actor):
                 self._throttle_learners(self._led[number])
             else:  # the topic was deleted
                 del self._learners[number]
+        for group in self._probes.keys() - self._pending.keys():
+            del self._probes[group]
         for group in [group for group in self._pending if group not in self._in_flight][:GROUPS_PER_ROUND]:
             assignment, led = self._catalogue.assignment(group), self._led.get(group)
             if assignment is None or led is None:
@@ -142,10 +151,38 @@ class Reassigner(Actor):
             replica: node for replica, node in {**voters, **learners}.items() if replica not in members.members()
         }
         if missing:  # add new replicas as learners first
-            self._track(group.group, group.change_membership(members.voters, {**members.learners, **missing}))
+            self._probe(group, {**members.learners, **missing})
         entering = [*missing, *(replica for replica in members.learners if replica in voters)]
-        if not self._is_catching_up(group, entering) and not missing:  # if rejected, the next round retries
-            self._track(group.group, group.change_membership(voters, learners))
+        is_catching_up = self._is_catching_up(group, entering)
+        if missing:
+            return
+        if is_catching_up:
+            self._probes.pop(group.group, None)
+        elif voters == members.voters or self._confirm_majority(group, voters):
+            self._probes.pop(group.group, None)
+            self._track(group.group, group.change_membership(voters, learners))  # the next round retries a failure
+
+    def _probe(self, group: Group, learners: Mapping[int, int]) -> None:
+        """Append a membership entry that keeps the voters."""
+        pending = group.change_membership(group.membership.voters, learners)
+        if pending.error is None:
+            self._probes[group.group] = self.host.clock.monotonic_ns()
+        self._track(group.group, pending)
+
+    def _confirm_majority(self, group: Group, voters: Mapping[int, int]) -> bool:
+        """Return whether most of `voters` are up and have stored a recent probe. Send a probe if one is needed."""
+        assert group.core is not None, "it leads"
+        probe_index = group.core.membership_index
+        stored = {each.replica: each.index >= probe_index for each in group.followers() if each.caught_up}
+        stored[group.replica] = True
+        if 2 * sum(replica in stored for replica in voters) <= len(voters):
+            self._probes.pop(group.group, None)
+            return False
+        probed_ns = self._probes.get(group.group)
+        if probed_ns is None or self.host.clock.monotonic_ns() - probed_ns > PROBE_MS * 1_000_000:
+            self._probe(group, group.membership.learners)
+            return False
+        return 2 * sum(stored.get(replica, False) for replica in voters) > len(voters)
 
     def _track(self, group: int, pending: Promise[Any], *, retry: bool = False) -> None:
         self._in_flight[group] = None

@@ -14,11 +14,11 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.commands import Command, Reassign, RemoveNode, SetLiveness
 from cluster.model.nodes import Node
-from cluster.model.topic_settings import pinned_node
 from cluster.placement.assignment import Assignment, Placement
-from cluster.placement.rebalance import ClusterLoad, is_obsolete, plan_metadata_reassignment, plan_reassignment
+from cluster.placement.rebalance import is_obsolete
 from replication.runtime.actor import Actor, Host, Promise
 
 _logger = structlog.get_logger("plait.controller")
@@ -61,8 +61,9 @@ class Controller(Actor):
         self._leads = False
         self._in_flight = 0
         self._unreachable: dict[int, int] = {}  # monotonic ns at which each node became unreachable
-        self._unscanned: Iterator[tuple[int, Assignment]] | None = None  # groups remaining in this scan
+        self._unscanned: Iterator[int] | None = None  # groups remaining in this scan
         self._rescan = False  # the cluster changed after the scan began
+        self._urgent = False  # the cluster changed after the catalogue's group and unfinished moves were checked
 
     def on_leadership(self, leads: bool) -> None:
         """Restart or stop the controller when this node gains or loses the catalogue's leadership."""
@@ -73,7 +74,7 @@ class Controller(Actor):
 
     def reconcile(self) -> None:
         """Schedule a scan of all Raft groups for replicas that should move to other nodes."""
-        self._rescan = True
+        self._rescan = self._urgent = True
         if self._leads:
             self._schedule_in(0)
 
@@ -83,8 +84,10 @@ class Controller(Actor):
             return
         now_ns = self.host.clock.monotonic_ns()
         self._check_nodes(now_ns)
-        if len(self._catalogue.nodes()) > 1 and self._in_flight == 0:
-            self._scan_groups()
+        if len(self._catalogue.nodes()) == 1:
+            self._unscanned, self._rescan = None, False
+        elif self._in_flight == 0:
+            self._check_groups()
         if self._unscanned is not None or self._rescan or self._in_flight:
             self._schedule_in(SCAN_INTERVAL_MS)
         elif self._unreachable or self._catalogue.assignments.unsettled:
@@ -118,63 +121,63 @@ class Controller(Actor):
 
     # Groups
 
+    def _check_groups(self) -> None:
+        """Run one step. Each step waits until the catalogue has the commands of the one before."""
+        if self._urgent:
+            self._urgent = False
+            self._rebalance(METADATA_GROUP, self._plans())
+            self._redirect_stuck_moves()
+        if self._in_flight == 0:
+            self._scan_groups()
+
     def _scan_groups(self) -> None:
-        catalogue = self._catalogue
+        """Check the next chunk of groups. At the limit on moves, the scan pauses and keeps its position."""
+        assignments = self._catalogue.assignments
+        moves_left = min(self._catalogue.settings.moves - len(assignments.unsettled), COMMANDS_MAX)
         if self._unscanned is None:
             if not self._rescan:
                 return
             self._rescan = False
-            self._unscanned = iter(list(catalogue.assignments.items()))
-            self._redirect_stuck_moves()
-        load = self._cluster_load()
-        moves_left = catalogue.settings.moves - len(catalogue.assignments.unsettled)
+            self._unscanned = iter([group for group, _ in assignments.items()])
+        plans = self._plans()
         for _ in range(SCAN_GROUPS):
-            group, _former = next(self._unscanned, (None, None))
+            if moves_left <= 0:
+                self._rescan = True
+                return
+            group = next(self._unscanned, None)
             if group is None:
                 self._unscanned = None
                 return
-            if moves_left <= 0 or self._in_flight >= COMMANDS_MAX:
-                self._unscanned, self._rescan = None, True
-                return
-            moves_left -= self._rebalance(group, load)
+            moves_left -= self._rebalance(group, plans)
 
     def _redirect_stuck_moves(self) -> None:
-        """Redirect reassignments that cannot finish because a target node has died."""
-        load = self._cluster_load()
+        """Redirect reassignments that cannot finish because a target node is down or leaving."""
+        plans = self._plans()
         for group in list(self._catalogue.assignments.unsettled):
             assignment = self._catalogue.assignment(group)
-            if assignment is None or self._in_flight >= COMMANDS_MAX:
-                continue
-            places = self._better_placement(group, assignment, load)
-            if places is not None and is_obsolete(assignment, places, load):
-                self._reassign(group, assignment, places)
+            if self._in_flight >= COMMANDS_MAX:
+                self._urgent = True
+            elif assignment is not None:
+                places = plans.better_placement(group, assignment)
+                if places is not None and is_obsolete(assignment, places, plans.cluster):
+                    self._reassign(group, assignment, places)
 
-    def _rebalance(self, group: int, load: ClusterLoad) -> bool:
+    def _rebalance(self, group: int, plans: ReplicaPlans) -> bool:
         assignment = self._catalogue.assignment(group)
-        if assignment is None or not assignment.settled:
+        # A group without a majority cannot move, and would only use up the limit on moves.
+        if assignment is None or not assignment.settled or not plans.cluster.has_majority(assignment.placements):
             return False
-        places = self._better_placement(group, assignment, load)
+        places = plans.better_placement(group, assignment)
         if places is not None:
             self._reassign(group, assignment, places)
         return places is not None
-
-    def _better_placement(self, group: int, assignment: Assignment, load: ClusterLoad) -> list[Placement] | None:
-        if group == METADATA_GROUP:
-            return plan_metadata_reassignment(assignment, load)
-        found = self._catalogue.partition_of(group)
-        if found is None or load.is_healthy(pinned_node(found[0].settings)):
-            return None
-        return plan_reassignment(assignment, found[0].settings.replicas, load)
 
     def _reassign(self, group: int, assignment: Assignment, places: list[Placement]) -> None:
         _logger.info("group is assigned anew", group=group, nodes=[place.node for place in places])
         self._propose(Reassign(group, assignment.epoch, [[node, int(votes)] for node, votes in places], [], 0))
 
-    def _cluster_load(self) -> ClusterLoad:
-        catalogue = self._catalogue
-        nodes = catalogue.nodes()
-        up = [node.node_id for node in nodes if self._is_up(node.node_id)]
-        return ClusterLoad(nodes, catalogue.assignments.node_loads(nodes), up, catalogue.settings.default_replicas)
+    def _plans(self) -> ReplicaPlans:
+        return ReplicaPlans(self._catalogue, self._is_up)
 
     # Commands
 
@@ -184,7 +187,7 @@ class Controller(Actor):
         def done(pending: Promise[Any]) -> None:
             self._in_flight -= 1
             if pending.error is not None:
-                self._rescan = True
+                self._rescan = self._urgent = True
             if self._leads:
                 self._schedule_in(SCAN_INTERVAL_MS)
 

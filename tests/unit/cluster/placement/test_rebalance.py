@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from cluster.catalogue.machine import initial_voters
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
@@ -14,6 +16,7 @@ from cluster.placement.placer import place, replica_counts
 from cluster.placement.rebalance import (
     IMBALANCE_THRESHOLD,
     ClusterLoad,
+    is_deferred,
     plan_metadata_reassignment,
     plan_reassignment,
 )
@@ -250,6 +253,9 @@ def test_rebalancing_always_converges(first, later, topics):
     staying = [each for each in world.nodes if each.state != "leaving"]
     for group, wanted in world.wanted.items():
         assignment = world.get(group)
+        if is_deferred(assignment, wanted, world.fleet()):
+            assert any(each.dead for each in staying)
+            continue
         voters, learners = replica_counts(wanted, len(staying))
         good = set(assignment.nodes) & whole
         assert len(good) >= min(voters + learners, len(whole))
@@ -270,3 +276,76 @@ def exchanges(world: World, assignment: Assignment, whole: set[int]) -> Iterator
                 there <= here and loads[giver] - loads[taker] >= IMBALANCE_THRESHOLD
             ):
                 yield giver, taker
+
+
+def three_nodes(wanted: int | None = None) -> World:
+    world = World([node(1), node(2), node(3)])
+    world.create(6, wanted)
+    return world
+
+
+def test_removal_waits_for_a_node_that_is_down():
+    world = three_nodes()
+    world.nodes[1], world.up = node(2, "leaving"), [1, 2]
+    world.settle()
+    assert world.moves == 0
+    assert all(is_deferred(world.get(group), None, world.fleet()) for group in world.wanted)
+    world.up.append(3)
+    world.settle()
+    assert world.loads()[2] == 0
+
+
+def test_a_node_that_is_down_can_be_removed():
+    world = three_nodes()
+    world.nodes[2], world.up = node(3, "leaving"), [1, 2]
+    world.settle()
+    assert world.loads() == {1: 6, 2: 6, 3: 0}
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_lower_replica_count_keeps_the_replicas_that_are_up(replicas: int):
+    world = three_nodes(3)
+    world.up = [1, 2]
+    world.wanted = dict.fromkeys(world.wanted, replicas)
+    world.settle()
+    assert world.loads() == {1: 3 * replicas, 2: 3 * replicas, 3: 0}
+
+
+def test_a_higher_replica_count_takes_no_vote_from_a_live_node():
+    world = World([node(1), node(2)])
+    world.create(1, 2)
+    world.nodes.append(node(3))
+    assert plan_reassignment(world.get(1), 3, world.fleet()) is None
+
+
+@pytest.mark.parametrize(
+    ("racks", "voters"), [("aaabbcc", "aabbc"), ("aaabc", "abc"), ("aabc", "abc"), ("aaaaabb", "aaabb")]
+)
+def test_catalogue_voters_are_spread_over_racks(racks: str, voters: str):
+    world = World([node(number, rack=rack) for number, rack in enumerate(racks, start=1)])
+    assignment = metadata(world, initial_metadata_assignment(initial_voters(dict.fromkeys(world.up, 0))))
+    assert "".join(racks[each - 1] for each in assignment.voters) == voters
+    assert plan_metadata_reassignment(assignment, world.fleet()) is None
+    world.up.remove(max(assignment.voters))
+    assert plan_metadata_reassignment(assignment, world.fleet()) is None, "a restart moves no vote"
+
+
+@given(NODES, st.data())
+@settings(max_examples=600, deadline=None)
+def test_no_plan_takes_a_live_majority(shapes, data):
+    nodes = [node(number, state, dead=dead, rack=rack) for number, (state, dead, rack) in enumerate(shapes, 1)]
+    up = [each.node_id for each in nodes if not each.dead and data.draw(st.integers(0, 3))]
+    world, ids = World(nodes, up), data.draw(st.permutations([each.node_id for each in nodes]))
+    voters = data.draw(st.integers(1, len(ids)))
+    places = [Placement(each, number < voters) for number, each in enumerate(ids)]
+    group = initial_assignment(places[: voters + data.draw(st.integers(0, 1))])
+    replicas = data.draw(st.sampled_from([None, 1, 2, 3, 4, 5]))
+    for planned in (
+        plan_reassignment(group, replicas, world.fleet()),
+        plan_metadata_reassignment(initial_metadata_assignment(dict(places)), world.fleet()),
+    ):
+        if planned is not None and 2 * len(set(ids[:voters]) & set(up)) > voters:
+            voting = {each for each, votes in planned if votes}
+            assert 2 * len(voting & set(up)) > len(voting)
+    if not world.fleet().absent and all(each.node_id in up for each in nodes):
+        assert not is_deferred(group, replicas, world.fleet())

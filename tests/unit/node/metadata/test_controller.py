@@ -1,7 +1,8 @@
-"""The controller redirects reassignments whose target node dies or leaves."""
+"""The controller plans moves, and redirects those whose target node dies or leaves."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -11,7 +12,9 @@ from trio.testing import MockClock
 
 from cluster.catalogue.cluster_settings import MOVES_DEFAULT
 from cluster.catalogue.machine import METADATA_GROUP
+from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.commands import (
+    ActivateFeatures,
     AddNode,
     Bootstrap,
     ChangeNode,
@@ -21,6 +24,8 @@ from cluster.model.commands import (
     Reassign,
     RegisterNode,
 )
+from cluster.model.kafka_configs import CREATED
+from cluster.model.key_commands import MoveStrings
 from cluster.placement.assignment import Assignment
 from node.metadata.controller import Controller, ControllerSettings
 from replication.runtime.actor import Host, Promise, rejected
@@ -139,3 +144,70 @@ async def test_unreachable_leaving_node_is_removed_once_its_replicas_move(
         await trio.sleep(5)
         assert it.metadata.catalogue.node_was_removed(4)
         assert it.controller.alarm_ns is None, "no timer remains"
+
+
+async def test_move_to_a_voter_that_went_down_is_redirected_at_once(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        (group,) = it.create(1)
+        it.move(group, 1, 2, 4)
+        it.up -= {2, 4}
+        it.metadata.value(Reassign(group, 2, [[4, 1], [1, 0], [3, 0]], [], 3))
+        it.controller.on_leadership(True)
+        await trio.sleep(0.2)
+        assert not it.metadata.catalogue.node(4).dead
+        assert {1, 3} <= set(it.assignment(group).voters.values())
+
+
+async def settle(it: Cluster) -> None:
+    """Complete moves as they are planned, and notify the controller as the node does, until it is idle."""
+    unsettled = it.metadata.catalogue.assignments.unsettled
+    it.controller.on_leadership(True)
+    while it.controller.alarm_ns is not None:
+        await trio.sleep(0.3)
+        if unsettled:
+            for group in list(unsettled):
+                it.complete_move(group)
+            it.controller.reconcile()
+
+
+async def test_rebalancing_checks_each_group_a_few_times(autojump_clock: MockClock, monkeypatch: Any) -> None:
+    checked: Counter[int] = Counter()
+    plan = ReplicaPlans.better_placement
+    monkeypatch.setattr(
+        ReplicaPlans,
+        "better_placement",
+        lambda it, group, *rest: checked.update([group]) or plan(it, group, *rest),
+    )
+    async with cluster() as it:
+        groups = it.create(1_000)
+        await settle(it)
+        assert it.metadata.catalogue.assignments.replicas_on(4) in range(750, 754)
+        assert max(checked[group] for group in groups) <= 6
+
+
+async def test_internal_groups_of_an_existing_cluster_spread_over_racks(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        for node, rack in enumerate("aabc", start=1):
+            it.metadata.value(RegisterNode(node, f"n{node}", 2, 2, f"n{node}:1", f"n{node}:2", rack, 7))
+        it.metadata.value(ActivateFeatures(7, 3))
+        it.metadata.value(MoveStrings(False, [4], 3))
+        await settle(it)
+        assignments = [each for _, each in it.metadata.catalogue.assignments.items()]
+        assert len(assignments) == 3, "the catalogue, a coordinator and the strings"
+        assert all({3, 4} < set(each.voters.values()) for each in assignments)
+
+
+async def test_kafka_topic_with_two_replicas_gets_a_third_from_level_7(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        kafka = {"replicas": 2, "attributes": {CREATED: "id"}}
+        for level in (6, 7):
+            for node in (1, 2, 3, 4):
+                it.metadata.value(RegisterNode(node, f"n{node}", 2, level, f"n{node}:1", f"n{node}:2", "", level))
+            it.metadata.value(ActivateFeatures(level, 3))
+            (group,) = it.metadata.value(CreateTopic("topic", f"kafka{level}", kafka, 3)).groups
+            assert len(it.assignment(group).voters) == (3 if level == 7 else 2)
+            it.metadata.value(CreateTopic("topic", f"native{level}", {"replicas": 2}, 3))
+            await settle(it)
+        topics = [each for each in it.metadata.catalogue.topics() if not each.internal]
+        voters = {each.name: len(it.assignment(each.groups[0]).voters) for each in topics}
+        assert voters == {"kafka6": 3, "native6": 2, "kafka7": 3, "native7": 2}

@@ -1,0 +1,65 @@
+"""Applies the rebalancing rules to the catalogue's Raft groups, given the nodes that are up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.model.topic_settings import pinned_node
+from cluster.placement import rebalance
+from cluster.placement.assignment import Assignment, Placement, Replica
+from cluster.placement.placer import metadata_voters
+
+
+class ReplicaPlans:
+    """Plans from the node states and loads at its creation. Create a new one after the catalogue has changed."""
+
+    def __init__(self, catalogue: Catalogue, is_up: Callable[[int], bool], leaving: int = 0) -> None:
+        """`leaving` is a node to treat as if its removal had begun."""
+        self._catalogue = catalogue
+        nodes = [replace(node, state="leaving") if node.node_id == leaving else node for node in catalogue.nodes()]
+        up = [node.node_id for node in nodes if is_up(node.node_id)]
+        loads = catalogue.assignments.node_loads(nodes)
+        self.cluster = rebalance.ClusterLoad(nodes, loads, up, catalogue.settings.default_replicas)
+        self.down = [node.node_id for node in nodes if node.node_id not in up]
+        self._size = self.cluster.size
+        self._deferred: dict[tuple[tuple[Replica, ...], int | None], bool] = {}
+
+    def better_placement(self, group: int, assignment: Assignment) -> list[Placement] | None:
+        """Return where a group should move, or None to leave it. Later plans take the move into account."""
+        if group == METADATA_GROUP:
+            return rebalance.plan_metadata_reassignment(assignment, self.cluster)
+        found = self._catalogue.partition_of(group)
+        if found is None or self.cluster.is_healthy(pinned_node(found[0].settings)):
+            return None
+        return rebalance.plan_reassignment(assignment, self._factor(group), self.cluster)
+
+    def wanted_replicas(self, group: int) -> int:
+        """Return how many replicas of a group should be in sync."""
+        if group == METADATA_GROUP:
+            return metadata_voters(self._size)
+        return sum(self.cluster.replica_counts(self._factor(group), self._size))
+
+    def is_deferred(self, group: int, assignment: Assignment) -> bool:
+        """Return whether a change of a group's replicas waits for one of the nodes in `down`."""
+        if not self.down:
+            return False
+        if not assignment.settled:
+            return not self.cluster.has_majority(assignment.placements)
+        if group == METADATA_GROUP:
+            return rebalance.is_metadata_deferred(assignment, self.cluster)
+        key = assignment.target, self._factor(group)
+        if key not in self._deferred:
+            self._deferred[key] = rebalance.is_deferred(assignment, key[1], self.cluster)
+        return self._deferred[key]
+
+    def _factor(self, group: int) -> int | None:
+        found = self._catalogue.partition_of(group)
+        return self._catalogue.replication_factor(found[0].settings, self._size) if found is not None else None
+
+
+def describe_down(nodes: Sequence[int]) -> str:
+    """Return "node 3 is down" or "nodes 3, 4 are down"."""
+    listed = ", ".join(map(str, nodes))
+    return f"node {listed} is down" if len(nodes) == 1 else f"nodes {listed} are down"
