@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec import UNSET, convert
 
+from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from cluster.model.topic_settings import QueueSettings, settings_from
@@ -166,7 +167,28 @@ class TopicAdmin:
         if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
             await self._touch(topic)
         warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
-        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        return replace(info, warnings=self._pair_warnings(topic) or UNSET) if settings.get("replicas") else info
+
+    def _pair_warnings(self, topic: Topic) -> list[str]:
+        catalogue = self._metadata.catalogue
+        if catalogue.replication_factor(topic.settings, len(catalogue.nodes())) != 2:
+            return []
+        return ["with 2 replicas, a partition is unavailable when either node stops; use 3 to survive that"]
+
+    def _deferral_warnings(self, topic: Topic) -> list[str]:
+        """Warn if a new replication factor cannot take full effect while nodes are down."""
+        catalogue, down = self._metadata.catalogue, self._metadata.unreachable_nodes()
+        plans = ReplicaPlans(catalogue, lambda node: node not in down)
+        for group in topic.groups if down else ():
+            assignment = catalogue.assignment(group)
+            if assignment is not None and (
+                plans.wanted_replicas(group) > len(plans.cluster.eligible.union(assignment.nodes))
+                or plans.is_deferred(group, assignment)
+                or not plans.cluster.has_majority(assignment.placements)
+            ):
+                return [f"the change of replicas is deferred while {describe_down(down)}"]
+        return []
 
     async def _add_to_catalogue(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
         """Add the topic or queue to the catalogue.
@@ -199,7 +221,9 @@ class TopicAdmin:
             await self._shared.prepare_partitions(topic, partitions)
         topic = await self._metadata.resize(name, partitions, replicas)
         await self._replicas.wait_opened(topic)
-        return convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
+        warnings = self._pair_warnings(topic) + self._deferral_warnings(topic) if replicas else []
+        info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
+        return replace(info, warnings=warnings or UNSET)
 
     async def _change(self, name: str, settings: dict[str, Any], expected: Expected | None) -> TopicInfo:
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)

@@ -7,10 +7,13 @@ from typing import Any
 
 from msgspec import convert
 
+from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from node.broker.requests import map_result, spawn_request
 from node.broker.results import ClusterStatus, SettingInfo
 from node.metadata.service import Metadata
+from node.monitoring.partition_health import partition_name
 from node.monitoring.status import StatusService
+from plait.wire.errors import InUse
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 
@@ -42,7 +45,24 @@ class ClusterAdmin:
         return spawn_request(self._tasks, "change settings", self._change_settings(values, reset))
 
     async def _change_node(self, node_id: int, state: str) -> None:
+        if state == "leaving" and self._metadata.unreachable_nodes():
+            await self._metadata.read_barrier()
+            self._check_removal(node_id)
         await self._metadata.change_node(node_id, state)
+
+    def _check_removal(self, node_id: int) -> None:
+        """Raise InUse if a running node cannot leave while another is down."""
+        catalogue, down = self._metadata.catalogue, self._metadata.unreachable_nodes()
+        node = catalogue.node(node_id)
+        if node is None or node.state == "leaving" or node_id in down:
+            return
+        plans = ReplicaPlans(catalogue, lambda each: each not in down, leaving=node_id)
+        for group, assignment in catalogue.assignments.items():
+            if assignment.settled and plans.is_deferred(group, assignment) and node_id in assignment.nodes:
+                raise InUse(
+                    f"{partition_name(catalogue, group)} needs its replica on node {node_id} while "
+                    f"{describe_down(down)}; nothing was changed: first start or remove the missing nodes"
+                )
 
     async def _settings(self) -> list[SettingInfo]:
         await self._metadata.read_barrier()

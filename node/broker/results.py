@@ -52,6 +52,8 @@ class TopicInfo:
     discarded: dict[str, int] | UnsetType = UNSET
     dead_letter_missing: bool | UnsetType = UNSET
     stuck: list[Stuck] | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    """About the replication factor that a create or resize request asked for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +132,18 @@ class NodeStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class UnhealthyPartition:
+    """A partition with `problems`: "no leader", "too few replicas" or "move deferred"."""
+
+    partition: str
+    problems: list[str]
+    replicas: list[int]
+    in_sync: list[int]
+    """The nodes in `replicas` that are up and not known to lag."""
+    wanted: int
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterStatus:
     """The status of every node, collected by the node that received the request (`asked_node`)."""
 
@@ -141,6 +155,15 @@ class ClusterStatus:
     """Whether `asked_node` can reach a majority of the catalogue's voters."""
     missing_nodes: Sequence[int] = ()
     """The nodes that `asked_node` cannot reach."""
+    leaderless: int = 0
+    """The number of partitions that no reachable node leads with a majority. Internal Raft groups count too."""
+    under_replicated: int = 0
+    """The number of partitions that have a leader, but fewer replicas in sync than they should."""
+    deferred_moves: int = 0
+    deferral: str = ""
+    """Why moves are deferred."""
+    unhealthy: Sequence[UnhealthyPartition] = ()
+    """The first of those partitions, worst first."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,14 +5,17 @@ The node list comes from the local catalogue, and the stats may be a second old.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
+import cbor2
 import trio
 
 from cluster.admission.limit_log import LimitLog
 from cluster.catalogue.machine import Catalogue
 from node.groups.registry import GroupRegistry
 from node.monitoring.health import Health
+from node.monitoring.partition_health import Leaderships, PartitionHealth, partition_name
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.replicas import Replicas
 from plait.version import __version__
@@ -32,7 +35,7 @@ CACHE_MS = 500
 """How long a node caches its own status."""
 LAGGING_PARTITIONS = 20
 """Maximum under-replicated partitions that one node lists. The total is always reported."""
-LISTED_PARTITIONS = 60
+LISTED_PARTITIONS = 30
 """Maximum lagging replicas listed across all nodes."""
 NS_PER_MS = 1_000_000
 
@@ -65,6 +68,7 @@ class StatusService:
         self._lock = trio.Lock()
         self._cached: dict[str, Any] = {}
         self._cached_ns = 0
+        self._led: Leaderships = {}  # counted with `_cached`
         peers.serve(CHANNEL, self._serve)
 
     async def cluster(self) -> dict[str, Any]:
@@ -77,17 +81,24 @@ class StatusService:
             if node.node_id != own and self._peers.is_up(node.node_id)
         }
         reports = {own: dict(await self.local())}
+        led = {own: self._led}
         for node_id, promise in pending.items():
             try:
-                reports[node_id] = dict((await promise.wait())[0][0])
-            except (PlaitError, LookupError, TypeError, ValueError):
+                head, payload = await promise.wait()
+                reports[node_id] = dict(head[0])
+                if payload:  # version 0.1 sends none
+                    led[node_id] = dict(cbor2.loads(bytes(payload)))
+            except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
                 continue  # reported with `heard` false
         _shorten(reports)
+        up = [own, *self._peers.nodes_up()]
+        partitions = await PartitionHealth(self._catalogue, up, led, self._groups.opened.get).summary(self._clock)
         return {
             **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
             "asked_node": own,
             "has_majority": self._health.has_majority(),
             "missing_nodes": [node.node_id for node in nodes if not self._peers.is_up(node.node_id)],
+            **partitions,
             "nodes": [
                 {
                     "node": node.node_id,
@@ -116,11 +127,18 @@ class StatusService:
     async def _count(self) -> dict[str, Any]:
         replicas, partitions, lagging = ReplicaSum(), PartitionSum(), list[Group]()
         now_ns = self._clock.monotonic_ns()
+        led: dict[int, Sequence[int]] = {}
         async for group in in_slices(self._clock, list(self._groups.opened.values())):
-            if replicas.count(group, now_ns) and len(lagging) < LAGGING_PARTITIONS:
+            lags = replicas.count(group, now_ns)
+            if lags and len(lagging) < LAGGING_PARTITIONS:
                 lagging.append(group)
+            if group.ready and not lags:
+                led[group.group] = ()
+            elif group.ready and group.has_quorum(self._peers.is_up):
+                led[group.group] = [each.node for each in group.followers() if not each.caught_up]
         async for partition in in_slices(self._clock, list(self._replicas.all_partitions())):
             partitions.count(partition)
+        self._led = led
         return {
             "version": __version__,
             "stage": self._health.stage,
@@ -141,11 +159,9 @@ class StatusService:
         }
 
     def _lags(self, group: Group) -> list[dict[str, Any]]:
-        found = self._catalogue.partition_of(group.group)
-        name = f"{found[0].name}/{found[1]}" if found is not None else f"group {group.group}"
         return [
             {
-                "partition": name if group.group else "catalogue",
+                "partition": partition_name(self._catalogue, group.group),
                 "node": each.node,
                 "lag_entries": each.lag_entries,
                 "state": "behind" if self._peers.is_up(each.node) else "unreachable",
@@ -163,7 +179,7 @@ class StatusService:
 
     async def _respond(self, response: Promise[Response]) -> None:
         try:
-            response.resolve(([await self.local()], []))
+            response.resolve(([await self.local()], [cbor2.dumps(self._led)]))
         except Exception as error:  # a bug in status collection must fail only this request
             response.reject(error)
 

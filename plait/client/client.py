@@ -18,6 +18,7 @@ from plait.client.accumulator import (
     AccumulatorOptions,
 )
 from plait.client.address import parse_target
+from plait.client.broker_warnings import log_warnings
 from plait.client.connection import Connection
 from plait.client.dead_letter import plain_settings, warn_if_missing
 from plait.client.destination import Description as Description
@@ -170,6 +171,7 @@ class Client:
         Adding partitions may map keys to different partitions. Raises NotFound, SettingInvalid or LimitReached.
         """
         result = await self._connection.request(lambda: Resize(0, name, partitions, replicas), Described)
+        log_warnings(result.description)
         return _description(result.description)
 
     async def change(self, /, name: str, **settings: Any) -> Description:
@@ -186,7 +188,8 @@ class Client:
     async def change_node(self, node_id: int, state: Literal["active", "draining", "leaving"]) -> None:
         """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove it).
 
-        `cluster_status` shows the progress. Raises NotFound, or Unavailable for the last active node.
+        `cluster_status` shows the progress. Raises NotFound, Unavailable for the last active node, or InUse if
+        a running node cannot leave while another is down.
         """
         await self._connection.request(lambda: ChangeNode(0, node_id, state), Empty)
 
@@ -431,6 +434,7 @@ class Client:
                 raise
         created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
         warn_if_missing(created.description, name, settings)
+        log_warnings(created.description)
         return self._drop_stale_accumulator(_description(created.description))
 
     def _drop_stale_accumulator(self, result: Description) -> Description:

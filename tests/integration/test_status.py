@@ -111,6 +111,10 @@ async def test_cli_shows_cluster_status(brokers: Brokers) -> None:
     assert rows[1].split()[:5] == ["NODE", "NAME", "STATE", "ADDRESS", "LEADS"]
     assert [row.split()[0] for row in rows[2:5]] == ["1", "2", "3"]
     assert "active, unreachable" in rows[4]
-    assert "PARTITION" in shown
+    assert "LAGGING" in shown
+    assert "with too few replicas" in shown
+    assert any(row.split()[:1] == ["orders/0"] and "1,2,3" in row for row in rows)
+    refused = await anyio.to_thread.run_sync(lambda: command.run("node", "remove", "2", code=1))
+    assert "while node 3 is down" in refused
     described = await anyio.to_thread.run_sync(command.run, "queue", "describe", "orders")
     assert "1,2,3" in described

@@ -20,13 +20,14 @@ COLUMNS = (
     *("backlog", "free_disk", "memory", "starts", "uptime", "version"),
 )
 LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries", "state")
+UNHEALTHY_COLUMNS = ("partition", "problem", "replicas", "in_sync", "wanted")
 NONE = "none"
 SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
 
 @app.command
 def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show each node's state, the number of partitions it leads, its backlog and lagging replicas."""
+    """Show each node's state, load and backlog, and the partitions that lack a leader or replicas."""
 
     async def work(client: Client) -> None:
         found = await client.cluster_status()
@@ -41,6 +42,7 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
         if lagging:
             print()
             print_table(lagging, LAGGING_COLUMNS)
+        _print_unhealthy(found)
         _print_missing(found)
         for node in nodes:
             for reason in node.get("not_ready", ()):
@@ -96,6 +98,24 @@ def _show_settings(found: Sequence[Mapping[str, Any]], options: Options, only: C
         print_json(chosen)
     else:
         print_table([setting_row(each) for each in chosen], SETTING_COLUMNS)
+
+
+def _print_unhealthy(status: Mapping[str, Any]) -> None:
+    rows = [
+        {
+            **each,
+            "problem": ", ".join(each["problems"]),
+            **{name: ",".join(map(str, each[name])) or None for name in ("replicas", "in_sync")},
+        }
+        for each in status.get("unhealthy", ())
+    ]
+    if not rows:
+        return
+    totals = f"{status['leaderless']:,} without a leader, {status['under_replicated']:,} with too few replicas"
+    print()
+    print_table(rows, UNHEALTHY_COLUMNS, f"partitions: {totals}; {len(rows)} listed")
+    if status["deferral"]:
+        print_line(f"deferred moves: {status['deferred_moves']:,}, while {status['deferral']}")
 
 
 def _print_missing(status: Mapping[str, Any]) -> None:

@@ -11,6 +11,7 @@ from plait import Client
 from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
 from plait.cli.common.session import with_client
+from plait.config.exit_codes import print_error
 
 app = App(name="node", help="Drain, reactivate and remove nodes.")
 
@@ -51,7 +52,8 @@ def remove(node: int, /, *, wait: bool = False, options: Options = Options()) ->
     """Permanently remove a running or dead node from the cluster.
 
     Its replicas are first copied to other nodes. Node IDs are never reused, but the machine can return as a new
-    node with an empty data directory and --join.
+    node with an empty data directory and --join. A running node is not removed if its replicas are needed
+    because another node is down.
 
     Parameters
     ----------
@@ -66,7 +68,13 @@ def remove(node: int, /, *, wait: bool = False, options: Options = Options()) ->
 def _set_state(options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool) -> int:
     async def work(client: Client) -> None:
         await client.change_node(node, state)
-        while wait and not _is_done(await client.cluster_status(), node):  # noqa: ASYNC110 - polls the broker
+        warned = ""
+        while state != "active" and not _is_removed(status := await client.cluster_status(), node):
+            if (warning := _warning(status, node, state)) not in ("", warned):
+                print_error(f"warning: {warning}")
+                warned = warning
+            if not wait or _is_drained(status, node):
+                break
             await anyio.sleep(POLL_INTERVAL_S)
         if options.json:
             print_json({"node": node, "state": state})
@@ -76,6 +84,19 @@ def _set_state(options: Options, node: int, state: Literal["active", "draining",
     return with_client(options, work)
 
 
-def _is_done(status: dict[str, Any], node: int) -> bool:
-    found = next((each for each in status["nodes"] if each["node"] == node), None)
-    return found is None or (found["state"] == "draining" and not found.get("leads"))
+def _warning(status: dict[str, Any], node: int, state: str) -> str:
+    if status.get("deferral"):
+        return f"moves are deferred while {status['deferral']}; see `plait cluster status`"
+    missing = status.get("missing_nodes", ())
+    if state == "draining" and missing and node not in missing:
+        return f"other nodes are down, so stopping node {node} may stop partitions; see `plait cluster status`"
+    return ""
+
+
+def _is_removed(status: dict[str, Any], node: int) -> bool:
+    return all(each["node"] != node for each in status["nodes"])
+
+
+def _is_drained(status: dict[str, Any], node: int) -> bool:
+    found = next(each for each in status["nodes"] if each["node"] == node)
+    return found["state"] == "draining" and not found.get("leads")

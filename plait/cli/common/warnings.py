@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -15,6 +16,13 @@ DAMAGED = "damaged"
 """Replaces a figure that would omit the messages of a damaged partition."""
 SEARCH_S = 3.0
 """Time limit for finding the subscriptions that use a dead-letter queue. An unavailable topic would block."""
+
+
+class WarningPrinter(logging.Handler):
+    """Prints what the SDK logs like the CLI's own warnings."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        print_error(f"warning: {record.getMessage()}")
 
 
 def backlog_of(subscription: Mapping[str, Any]) -> int | str | None:

@@ -72,6 +72,7 @@ def test_lost_quorum_and_broker_down(page, tmp_path):
         brokers.kill(2)
         brokers.kill(3)
         expect(row(page, "Unreachable")).to_have_count(2)
+        expect(row(page, "orders/0").filter(has_text="No leader")).to_contain_text("1, 2, 3")
         visit(page, "Overview")
         expect(notice(page, "Cluster degraded")).to_contain_text("No response from nodes 2, 3.")
         for name in ("Backlog", "Lag", "Stored"):

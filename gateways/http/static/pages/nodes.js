@@ -42,6 +42,28 @@ const LAGGING_COLUMNS = [
   },
 ];
 
+const UNHEALTHY_COLUMNS = [
+  { title: "Partition", cell: (row) => row.partition },
+  {
+    title: "Problem",
+    cell: ({ problems }) =>
+      html`<${Badge} tone=${problems[0] === "no leader" ? "bad" : "warning"}>${label(problems.join(", "))}<//>`,
+  },
+  { title: "Replicas on nodes", cell: (row) => row.replicas.join(", ") },
+  { title: "In sync on nodes", cell: (row) => text(row.in_sync.join(", ")) },
+  numberColumn("Wanted", "wanted"),
+];
+
+const Unhealthy = ({ status }) => html`
+  <${Card} title="Partitions that lack a leader or replicas">
+    <${Table} columns=${UNHEALTHY_COLUMNS} rows=${status.unhealthy} />
+    <footer>
+      ${`${count(status.leaderless)} without a leader, ${count(status.under_replicated)} with too few replicas; `}
+      ${`${status.unhealthy.length} listed.`}
+    </footer>
+  <//>
+`;
+
 const Problems = ({ node }) => html`
   ${node.not_ready?.map(
     (reason) => html`<${Notice} tone="warning" title="Node ${node.node} is not ready">${reason}<//>`,
@@ -59,7 +81,8 @@ const Problems = ({ node }) => html`
   }
 `;
 
-function Cluster({ status: { nodes, catalogue_leader: leader } }) {
+function Cluster({ status }) {
+  const { nodes, catalogue_leader: leader } = status;
   const total = (field) => nodes.reduce((sum, node) => sum + (node[field] ?? 0), 0);
   const responding = nodes.filter((node) => node.heard).length;
   const lagging = nodes.flatMap((node) =>
@@ -71,6 +94,7 @@ function Cluster({ status: { nodes, catalogue_leader: leader } }) {
     ["Nodes responding", `${responding} of ${nodes.length}`, responding < nodes.length ? "bad" : "good"],
     ["Catalogue leader", leader ? `node ${leader}` : "none", leader ? null : "bad"],
     ["Replicas", count(isWhole ? total("replicas") : null)],
+    ["Groups without a leader", count(status.leaderless), status.leaderless ? "bad" : null],
     ["Under-replicated groups", count(leader ? behind : null), behind ? "warning" : null],
     ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
   ];
@@ -78,8 +102,17 @@ function Cluster({ status: { nodes, catalogue_leader: leader } }) {
     ${nodes.map(
       (node) => html`<${Problems} node=${node} />`,
     )}
+    ${
+      status.deferred_moves > 0 &&
+      html`
+        <${Notice} tone="warning" title="${plural(status.deferred_moves, "move")} deferred">
+          Replicas stay where they are while ${status.deferral}.
+        <//>
+      `
+    }
     <${Stats} items=${stats} />
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
+    ${status.unhealthy.length > 0 && html`<${Unhealthy} status=${status} />`}
     <${Card} title="Replicas that are not in sync">
       <${Table}
         columns=${LAGGING_COLUMNS}

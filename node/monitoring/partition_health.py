@@ -1,0 +1,91 @@
+"""Finds the partitions that have no leader or too few replicas, from the catalogue and the leaders' reports."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
+from cluster.placement.assignment import Assignment
+from node.monitoring.totals import in_slices
+from replication.group.driver import Group
+from replication.runtime.environment import Clock
+
+LISTED_UNHEALTHY = 30
+"""Maximum unhealthy partitions that the status names. The totals count all of them."""
+PROBLEMS = ("no leader", "too few replicas", "move deferred")
+"""In order of severity."""
+
+Leaderships = Mapping[int, Collection[int]]
+"""The nodes whose replicas lag, for each Raft group that a node leads with a majority."""
+
+
+class PartitionHealth:
+    """Judges every Raft group once."""
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        up: Collection[int],
+        reports: Mapping[int, Leaderships],
+        local_replica: Callable[[int], Group | None],
+    ) -> None:
+        """`reports` is by node. It lacks the nodes that are up but run an older version or answered too late."""
+        self._catalogue = catalogue
+        self._up = set(up)
+        self._unreported = self._up - reports.keys()
+        self._led: dict[int, Collection[int]] = {}
+        for each in reports.values():
+            self._led.update(each)
+        self._local_replica = local_replica
+        self._plans = ReplicaPlans(catalogue, self._up.__contains__)
+
+    async def summary(self, clock: Clock) -> dict[str, Any]:
+        """Return the totals and the worst partitions, as fields of the cluster's status."""
+        totals = dict.fromkeys(PROBLEMS, 0)
+        rows: dict[str, list[dict[str, Any]]] = {problem: [] for problem in PROBLEMS}
+        async for group, assignment in in_slices(clock, list(self._catalogue.assignments.items())):
+            if self._catalogue.group_is_deleted(group):
+                continue
+            nodes = {each.node for each in (*assignment.target, *assignment.leaving)}
+            in_sync = (nodes & self._up).difference(self._led.get(group, ()))
+            wanted = self._plans.wanted_replicas(group)
+            has_leader = group in self._led or self._may_have_unreported_leader(group, assignment)
+            found = (
+                not has_leader,
+                has_leader and len(in_sync) < wanted,
+                self._plans.is_deferred(group, assignment),
+            )
+            if not any(found):
+                continue
+            problems = [problem for problem, applies in zip(PROBLEMS, found, strict=True) if applies]
+            for problem in problems:
+                totals[problem] += 1
+            if len(worst := rows[problems[0]]) < LISTED_UNHEALTHY:
+                name = partition_name(self._catalogue, group)
+                row = {"replicas": sorted(nodes), "in_sync": sorted(in_sync), "wanted": wanted}
+                worst.append({"partition": name, "problems": problems, **row})
+        leaderless, under_replicated, deferred = totals.values()
+        return {
+            "leaderless": leaderless,
+            "under_replicated": under_replicated,
+            "deferred_moves": deferred,
+            "deferral": describe_down(self._plans.down) if deferred else "",
+            "unhealthy": [row for problem in PROBLEMS for row in rows[problem]][:LISTED_UNHEALTHY],
+        }
+
+    def _may_have_unreported_leader(self, group: int, assignment: Assignment) -> bool:
+        """Judge by the local replica or, without one, by whether the group could have elected such a node."""
+        local = self._local_replica(group)
+        if local is not None and not local.failure:
+            return local.leader_node in self._unreported and local.has_quorum(self._up.__contains__)
+        could_lead = not self._unreported.isdisjoint(assignment.voters.values())
+        return could_lead and self._plans.cluster.has_majority(assignment.placements)
+
+
+def partition_name(catalogue: Catalogue, group: int) -> str:
+    if group == METADATA_GROUP:
+        return "catalogue"
+    found = catalogue.partition_of(group)
+    return f"{found[0].name}/{found[1]}" if found is not None else f"group {group}"
