@@ -5,19 +5,27 @@ fleet_nemesis.py makes the changes through operator.py, and placement_checker.py
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from cluster.catalogue.machine import METADATA_GROUP
 from node.partition.actor import Partition
+from plait.client import broker_warnings
 from tests.sim.cluster.brokers.fleet_ending import FleetEnding
 from tests.sim.cluster.brokers.fleet_nemesis import FleetNemesis
+from tests.sim.cluster.brokers.membership_checker import MembershipChecker
 from tests.sim.cluster.brokers.operator import Operator
 from tests.sim.cluster.brokers.world import BrokerWorld
 
 if TYPE_CHECKING:
+    from replication.raft.core import RaftCore
+    from replication.storage.log import GroupLog
     from tests.sim.cluster.box import Box
     from tests.sim.cluster.brokers.process import BrokerBox
+    from tests.sim.cluster.cluster import Process
     from tests.sim.cluster.plan import Plan
+
+broker_warnings.logger.addHandler(logging.NullHandler())  # many plans ask for two replicas
 
 SAFE_VOTERS = 3
 """Voters of a group that can lose one without harm."""
@@ -29,10 +37,16 @@ class FleetWorld(BrokerWorld):
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
         self.operator = Operator(self)
+        self._memberships = MembershipChecker(self)
         self.lost: dict[int, str] = {}
         """Nodes whose disks are gone for good, with their machines."""
         self.thin = plan.shape.replicas is not None and plan.shape.replicas < SAFE_VOTERS
         """Groups have, or may come to have, so few voters that none of them may lose what it has."""
+
+    def follow(self, group: int, core: RaftCore, log: GroupLog, life: Process) -> None:
+        """See Cluster."""
+        super().follow(group, core, log, life)
+        self._memberships.watch(group, core)
 
     def member_boxes(self) -> list[BrokerBox]:
         """The machines whose nodes are of the cluster and serve."""
@@ -83,6 +97,7 @@ class FleetWorld(BrokerWorld):
         """See Cluster."""
         self.operator.begin()
         self.nursery.start_soon(self.operator.watch)
+        self.nursery.start_soon(self._memberships.run)
         await super().live()
 
     def nemesis(self) -> FleetNemesis:

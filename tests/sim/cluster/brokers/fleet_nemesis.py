@@ -37,6 +37,11 @@ LOOK_S = 0.01
 """Time between two looks whether a disk has lost something."""
 FOUNDERS_LEAST = 3
 """Nodes that founded a cluster in which a wrong disk can be told: one that founded alone asks nobody."""
+OUTAGE_SHARE = 0.6
+"""Of the operator's changes, those during which another node goes down."""
+OUTAGE_DELAYS_S = (0.0, 0.0, 0.03, 0.08, 0.15, 0.3)
+"""From the operator's request to the crash: before the change is planned, or before it is made."""
+OUTAGE_MS = (600, 3_000)
 
 
 class FleetNemesis(BrokerNemesis):
@@ -102,11 +107,27 @@ class FleetNemesis(BrokerNemesis):
         world.thin = True
         return False
 
+    def _add_outage(self, random: Random, spared: BrokerBox | None = None) -> None:
+        """Often crash a node while the operator's change is under way."""
+        others = [box for box in self._world.member_boxes() if box is not spared]
+        if not others or random.random() >= OUTAGE_SHARE:
+            return
+        box, delay_s, down_ms = random.choice(others), random.choice(OUTAGE_DELAYS_S), random.randrange(*OUTAGE_MS)
+        silent = random.random() < 0.3
+
+        async def crash() -> None:
+            await trio.sleep(delay_s)
+            if not self._world.healed.is_set():
+                box.crash(Survival.KILLED, down_ms, silent=silent)
+
+        self._world.nursery.start_soon(crash)
+
     def _drain(self, fault: PlannedFault, random: Random) -> bool:
         box = self._member(fault)
         if box is None or self._takes_voters():
             return False
         self._world.operator.change(box.node_id, "draining")
+        self._add_outage(random, box)
         return True
 
     def _activate(self, fault: PlannedFault, random: Random) -> bool:
@@ -122,6 +143,7 @@ class FleetNemesis(BrokerNemesis):
         if box is None or len(self._world.member_boxes()) < 2 or self._takes_voters():
             return False
         self._world.operator.change(box.node_id, "leaving")
+        self._add_outage(random, box)
         return True
 
     def _more_partitions(self, fault: PlannedFault, random: Random) -> bool:
@@ -143,6 +165,7 @@ class FleetNemesis(BrokerNemesis):
                 return False
             world.thin = True
         world.operator.resize(random.choice((world.topic.name, world.queue.name)), replicas=replicas)
+        self._add_outage(random)
         return True
 
     # ---- disks

@@ -5,6 +5,7 @@
 - Raft membership matches the catalogue and is not a joint configuration.
 - Each group has its preferred leader, and leaders are balanced.
 - Groups are spread evenly over racks. Subject to that, nodes are balanced.
+- Voters are spread over racks too. The catalogue survives the loss of any rack if it can.
 - No disk holds data of a replica that is not assigned to it.
 
 The rules come from docs/operations/clustering.md, independently of cluster/placement/rebalance.py.
@@ -24,6 +25,8 @@ USUAL_REPLICAS = 3
 """Of a topic or queue that does not say how many."""
 VOTERS_MAX = 5
 """Of the catalogue."""
+RACKS_LEAST = 3
+"""With which a group can survive the loss of any of them."""
 UNEVEN = 2
 """Difference of two nodes' shares from which it is worth moving something."""
 FOUNDER = 0
@@ -74,10 +77,18 @@ def _group(catalogue: Catalogue, group: int, assignment: Assignment, whole: list
         return
     nodes, voters = assignment.nodes, len(assignment.voters)
     everybody = [node.node_id for node in catalogue.nodes()]
+    racks = {node.node_id: node.rack for node in catalogue.nodes()}
+    yield from _crowded_voters(group, assignment, whole, racks)
     if group == METADATA_GROUP:
         if sorted(nodes) != everybody:
             yield f"the catalogue is on the nodes {sorted(nodes)}, not on {everybody}"
         least = _odd(min(VOTERS_MAX, len(whole)))
+        if len({racks[node] for node in whole} - {""}) >= RACKS_LEAST:
+            crowded = Counter(racks[node] for node in assignment.voters.values() if racks[node])
+            if 2 * max(crowded.values(), default=0) > voters:
+                yield f"the catalogue has most of its voters in one rack: {dict(crowded)}"
+            if _spread(racks[node] for node in whole) < least:
+                least = RACKS_LEAST
         if voters < least or voters % 2 == 0:
             yield f"{voters} nodes vote on the catalogue, of {len(whole)}"
         return
@@ -93,6 +104,21 @@ def _group(catalogue: Catalogue, group: int, assignment: Assignment, whole: list
         yield f"group {group} is still on {left}"
     if assignment.preferred not in whole and any(node in whole for node in assignment.voters.values()):
         yield f"group {group} is to be led by node {assignment.preferred}, which is not to lead"
+
+
+def _spread(racks: Iterable[str]) -> int:
+    """How many nodes can vote if no rack is to have most of five votes."""
+    return sum(min(count, VOTERS_MAX // 2) if rack else count for rack, count in Counter(racks).items())
+
+
+def _crowded_voters(
+    group: int, assignment: Assignment, whole: list[int], racks: Mapping[int, str]
+) -> Iterator[str]:
+    """Learners that should vote instead of a voter, because fewer voters would then share a rack."""
+    counts = Counter(racks[node] for node in assignment.voters.values() if racks[node] and node in whole)
+    for node in assignment.learners.values():
+        if node in whole and racks[node] and counts[racks[node]] + 1 < max(counts.values(), default=0):
+            yield f"node {node} should vote in group {group}, whose voters are in the racks {dict(counts)}"
 
 
 def _members(group: int, assignment: Assignment, leader: Standing | None, whole: list[int]) -> Iterator[str]:

@@ -244,7 +244,7 @@ class BrokerProcess:
             peer_listen=(box.name, PEER_PORT) if shape.nodes + shape.spares > 1 else None,
             peer=(box.name, PEER_PORT) if shape.nodes + shape.spares > 1 else None,
             native=(box.name, NATIVE_PORT),
-            rack=f"rack {number % shape.racks}" if shape.racks else "",
+            rack=f"rack {max(number, 2 * (world.plan.seed % 2)) % shape.racks}" if shape.racks else "",
             raft=world.settings.raft,
             peers=world.settings.peers,
             controller=ControllerSettings(shape.dead_after_ms),
