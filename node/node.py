@@ -31,8 +31,8 @@ from cluster.model.commands import (
     ResizeTopic,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
-from cluster.model.features import FEATURES
-from cluster.model.key_commands import KeyCommand
+from cluster.model.features import FEATURES, PARITY_FEATURE
+from cluster.model.key_commands import KeyCommand, RewindTime
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.access.dead_letter_router import CatalogueRouter
@@ -45,6 +45,8 @@ from node.broker.facade import Broker
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver
 from node.broker.topology import Topology
+from node.clock.cluster_clock import ClusterClock
+from node.clock.monitor import ClockMonitor
 from node.groups.announcements import Announcements
 from node.groups.controlled_shutdown import ControlledShutdown
 from node.groups.disk_alarms import DiskAlarms
@@ -138,7 +140,10 @@ class Node:
     peers: Peers
 
     def __init__(self, environment: Environment, settings: NodeSettings, health: Health | None = None) -> None:
-        self._environment = environment
+        clock = self.clock = (
+            environment.clock if isinstance(environment.clock, ClusterClock) else ClusterClock(environment.clock)
+        )
+        environment = self._environment = replace(environment, clock=clock)
         self.health = health or Health()
         self._settings = settings
         self._logger = structlog.get_logger("plait.node")
@@ -216,7 +221,9 @@ class Node:
         exchange = AddressExchange(environment, self.peers, self._peer_addresses, self._peer)
         if self.peers.nodes_known() and self._peer is not None and self._peer[1]:
             environment.tasks.spawn("rejoin", exchange.run, settings.join, self._join_request(identity), self._key)
+        await self.clock_monitor.start()
         await self._open_catalogue()
+        await self.clock_monitor.compare()
         exchange.stop()
         self._peer_addresses.on_registered(self.metadata.catalogue)
         health.stage = OPENING
@@ -234,6 +241,7 @@ class Node:
             shares_space=settings.shares_space,
         )
         environment.tasks.spawn("watch", self.watch.run)
+        environment.tasks.spawn("clock", self.clock_monitor.run, self._rewind_if_ahead)
         self.peers.on_removed = self._on_removed
         health.stage = SERVING
 
@@ -322,6 +330,7 @@ class Node:
         peers.on_stale_disk = self._abort_startup
         peers.on_removed = partial(self._abort_startup, error=AlreadyExists)
         peers.members_only = True
+        self.clock_monitor = ClockMonitor(environment, self.clock, peers)
         self._peer_addresses = PeerAddresses(peers, self._identity, environment.tasks)
         nodes = sorted(settings.initial or identity.founders or [identity.node_id])
         bootstrap = ClusterBootstrap(identity, nodes, peers, environment.clock)
@@ -560,6 +569,7 @@ class Node:
             is_up=lambda node: self.peers.is_up(node),
             is_restoring=lambda: catalogue.is_restoring,
             dead_letter_router=CatalogueRouter(self.metadata),
+            clock_status=self.clock.status,
         )
 
     # event handlers
@@ -627,6 +637,19 @@ class Node:
         if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
+
+    def _rewind_if_ahead(self) -> None:
+        """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""
+        metadata, strings = self.metadata, self.replicas.string_replica
+        if metadata.catalogue.features < PARITY_FEATURE:
+            return
+        if metadata.replica.ready and self.clock.status.must_rewind(
+            metadata.catalogue.log_time_ms, self.clock.wall_ms()
+        ):
+            metadata.submit_nowait(RewindTime(0))
+        self.replicas.coordinators.rewind_if_ahead()
+        if strings is not None:
+            strings.rewind_if_ahead()
 
     def _space_changed(self) -> None:
         self._leader_balancer.on_disk_alarm(self._disk_alarms.is_low)

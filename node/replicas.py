@@ -83,6 +83,7 @@ class Replicas:
         self._broadcast_commit = broadcast_commit
         self._context = context
         self._catalogue = catalogue
+        self.clock_status = context.clock_status
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
         self.on_assignment: Callable[[int], None] = lambda group: None
@@ -94,6 +95,7 @@ class Replicas:
             context.leader_hints,
             groups,
             lambda group, leads: self._context.on_leadership(group, leads),
+            context.clock_status,
         )
         self.string_replica: StringReplica | None = None
         self.on_closed: Sequence[Callable[[int], None]] = ()
@@ -371,7 +373,9 @@ class Replicas:
                 context.on_leadership(opened.group, opened.ready)
 
         log, refusal = self._groups.log_of(group_id, replica.replica), context.leader_hints.refusal
-        opened = StringReplica(context.host, context.tasks, log, context.pressure, refusal, on_role_change)
+        opened = StringReplica(
+            context.host, context.tasks, log, context.pressure, refusal, on_role_change, context.clock_status
+        )
         self.string_replica, eager = opened, assignment.preferred == self._groups.node_id
         await self._groups.open(
             group_id, replica.replica, opened, initial_membership(assignment, replica), eager=eager

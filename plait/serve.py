@@ -318,6 +318,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from gateways.native.server import NativeGateway
     from gateways.native.waiting import explain_wait
     from node.broker.backlog_metrics import put_backlogs
+    from node.clock.cluster_clock import ClusterClock
     from node.monitoring.catch_up import CatchUp
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import STOPPING, Health
@@ -333,6 +334,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             environment = real_environment(settings.data, nursery, dedicated=True)
+            environment = replace(environment, clock=ClusterClock(environment.clock))  # for the gateways too
             metrics = MetricsCollector(environment, health)
             tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
             await nursery.start(tls.reload_forever)

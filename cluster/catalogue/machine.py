@@ -51,9 +51,10 @@ from cluster.model.features import (
     check_features,
 )
 from cluster.model.kafka_configs import created_by_kafka
-from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings
+from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
+from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
@@ -286,6 +287,9 @@ class Catalogue:
                 return None
             case MoveStrings():
                 return self._move_strings(command)
+            case RewindTime():
+                self._rewind_time(command)
+                return None
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
         self._define(command)
@@ -496,6 +500,12 @@ class Catalogue:
             return
         self._bump_version(now_ms)
         self.features_used = max(self.features_used, needed)
+
+    def _rewind_time(self, command: RewindTime) -> None:
+        check_features(feature_to_apply(command), self.features)
+        shift, deadlines = TimeShift.rewind(self.log_time_ms, command.log_time_ms), self.keys.deadlines
+        deadlines.update({name: shift.of_key_deadline(deadline_ms) for name, deadline_ms in deadlines.items()})
+        self.log_time_ms = shift.of(self._bump_version(0))
 
     def _move_strings(self, command: MoveStrings) -> Topic:
         check_features(feature_to_apply(command), self.features)

@@ -22,7 +22,7 @@ from cluster.model.features import (
     FIRST_FEATURE,
     PARITY_FEATURE,
 )
-from cluster.model.key_commands import KEY_NUMBERS, KeyCommand, MoveStrings
+from cluster.model.key_commands import KEY_NUMBERS, KeyCommand, MoveStrings, RewindTime
 from cluster.model.names import feature_of_name
 from cluster.model.subscription_commands import (
     SUBSCRIPTION_NUMBERS,
@@ -233,6 +233,7 @@ Command = (
     | AccountCommand
     | KeyCommand
     | MoveStrings
+    | RewindTime
 )
 
 _NUMBERS: dict[type[Command], int] = {
@@ -294,7 +295,7 @@ def _feature_of_settings(command: Command) -> int:
 def _feature_of_kind(command: Command) -> int:
     if isinstance(command, ResizeTopic):
         return feature_of_partitions(command.partitions)
-    if isinstance(command, MoveStrings):
+    if isinstance(command, MoveStrings | RewindTime):
         return PARITY_FEATURE
     if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):
         return ACCOUNTING_FEATURE

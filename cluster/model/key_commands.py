@@ -54,8 +54,15 @@ class MoveStrings:
     log_time_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class RewindTime:
+    """Move the catalogue's log time back, after a clock error, and with it the deadlines that are near."""
+
+    log_time_ms: int
+
+
 KeyCommand = ChangeKeys | ExpireKeys
-KEY_NUMBERS: dict[type[Any], int] = {ChangeKeys: 235, ExpireKeys: 236, MoveStrings: 280}
+KEY_NUMBERS: dict[type[Any], int] = {ChangeKeys: 235, ExpireKeys: 236, MoveStrings: 280, RewindTime: 281}
 
 
 def new_deadline(kind: str, time_ms: int, current: float, now_ms: int) -> float:

@@ -3,7 +3,7 @@
 The coordinator sets a deadline for opening a transaction, which the partition checks against its log time. A fence
 lasts until the same deadline, so no transaction can be left open without a coordinator to end it.
 
-Log time never decreases, so it may be far ahead of real time. A request rejected only for its deadline gets the
+After a clock error, log time may be far ahead of real time. A request rejected only for its deadline gets the
 log time back. If the transaction is still ongoing, the caller may retry with that time plus LATE_MS. This is safe
 because the transaction ends later, and its fence also lasts LATE_MS.
 """

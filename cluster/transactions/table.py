@@ -180,6 +180,14 @@ class TransactionTable:
         finally:
             self._reindex(command.name)
 
+    def cap_times(self, time_ms: int) -> None:
+        """Lower the log time, and that of each transaction's last use, to at most `time_ms`."""
+        self.log_time_ms = min(self.log_time_ms, time_ms)
+        for name, transaction in self._by_name.items():
+            if transaction.last_ms > time_ms:  # `began_ms` stays, because the participants' fences depend on it
+                self._views.before_change(name)
+                transaction.last_ms = time_ms
+
     def _apply(self, command: TableCommand) -> ProducerEpoch | Decision | None:
         match command:
             case BeginTransaction():

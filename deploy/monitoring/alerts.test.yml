@@ -163,6 +163,28 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'plait_clock_error_seconds{job="plait",instance="a"}', values: -7200x60}
+      - {series: 'plait_clock_error_seconds{job="plait",instance="b"}', values: 0x60}
+      - {series: 'plait_clock_grace_seconds{job="plait",instance="a"}', values: 0x60}
+      - {series: 'plait_clock_grace_seconds{job="plait-2",instance="c"}', values: 3600-60x60}
+    alert_rule_test:
+      - alertname: PlaitClockWrong
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a}
+            exp_annotations:
+              summary: "The clock of a disagrees with the cluster."
+              description: "The node uses the cluster's time meanwhile. Check its time synchronization."
+      - alertname: PlaitClockJumped
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait-2}
+            exp_annotations:
+              summary: "The time of plait-2 has jumped forward."
+              description: "If the clock is wrong, correct it within an hour, or retention deletes data early."
+
+  - interval: 1m
+    input_series:
       - {series: 'plait_tls_certificate_expiry_timestamp_seconds{job="plait",instance="a",certificate="peer"}', values: 86400x60}
       - {series: 'plait_tls_certificate_expiry_timestamp_seconds{job="plait",instance="a",certificate="client"}', values: 8640000x60}
     alert_rule_test:

@@ -100,6 +100,21 @@ groups:
           summary: "The event loop of {{ $labels.instance }} stalls repeatedly."
           description: "Check for CPU throttling and swapping. Stalls cause elections."
 
+      - alert: PlaitClockWrong
+        expr: plait_clock_error_seconds != 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} disagrees with the cluster."
+          description: "The node uses the cluster's time meanwhile. Check its time synchronization."
+
+      - alert: PlaitClockJumped
+        expr: max by (job) (plait_clock_grace_seconds) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The time of {{ $labels.job }} has jumped forward."
+          description: "If the clock is wrong, correct it within an hour, or retention deletes data early."
+
       - alert: PlaitCertificateExpiring
         expr: plait_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m

@@ -113,7 +113,7 @@ class Broker:
             self.overview,
         )
         self.declared = DeclaredQueues(metadata, rpc, tasks, clock, self.admin, exclusives)
-        self.keys = KeyService(metadata, tasks, clock, self.admin, visibility)
+        self.keys = KeyService(metadata, tasks, clock, self.admin, visibility, replicas.clock_status)
         self.strings = StringService(
             metadata,
             rpc,

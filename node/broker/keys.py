@@ -19,11 +19,12 @@ from cluster.catalogue.keys import KeyOutcome, check_value
 from cluster.catalogue.machine import Result
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import CreateTopic, DeleteTopic
-from cluster.model.key_commands import ChangeKeys, ExpireKeys, MoveStrings
+from cluster.model.key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
 from cluster.model.names import check_topic_name
 from node.broker.admin import TopicAdmin
 from node.broker.requests import spawn_request
 from node.broker.visibility import CatalogueVisibility
+from node.clock.cluster_clock import ClockStatus
 from node.metadata.service import Metadata
 from node.routing.rpc_client import is_transient
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
@@ -51,13 +52,20 @@ class KeyService:
     """Reads and changes keys, and deletes the expired ones (`Broker.keys`)."""
 
     def __init__(
-        self, metadata: Metadata, tasks: Tasks, clock: Clock, admin: TopicAdmin, visibility: CatalogueVisibility
+        self,
+        metadata: Metadata,
+        tasks: Tasks,
+        clock: Clock,
+        admin: TopicAdmin,
+        visibility: CatalogueVisibility,
+        clock_status: ClockStatus,
     ) -> None:
         self._metadata = metadata
         self._catalogue = metadata.catalogue
         self._table = metadata.catalogue.keys
         self._tasks = tasks
         self._clock = clock
+        self._clock_status = clock_status
         self._admin = admin
         self._visibility = visibility
         self._removed_version = 0  # the last catalogue version that may have removed a topic
@@ -74,7 +82,7 @@ class KeyService:
         """React to a change of the local catalogue. None stands for a snapshot."""
         if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
             self._topics = None
-        if result is None:
+        if result is None or isinstance(result.command, RewindTime):
             self._next_expiry_ms = 0
         elif isinstance(result.command, DeleteTopic):
             self._removed_version = self._catalogue.version
@@ -200,11 +208,20 @@ class KeyService:
 
     async def _expire_periodically(self) -> None:
         while self._table.deadlines:
-            if self._metadata.replica.ready and (names := self._table.expired(self._now_ms())):
+            if self._metadata.replica.ready and (names := self._deletable()):
                 with suppress(PlaitError):  # the next search tries again
                     await self._expire(names)
             await self._sleep(EXPIRY_INTERVAL_MS)
         self._is_expiring = False
+
+    def _deletable(self) -> list[str]:
+        """Return the expired keys, except those that stay hidden through a grace period."""
+        table, status, now_ns = self._table, self._clock_status, self._clock.monotonic_ns()
+        return [
+            each
+            for each in table.expired(self._now_ms())
+            if now_ns >= status.keeps_until_ns(table.deadlines[each])
+        ]
 
     async def _expire(self, names: list[str]) -> None:
         # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.

@@ -40,6 +40,7 @@ from cluster.consumer_groups.limits import LEVEL_6_LIMITS, LIMITS
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
+from node.clock.cluster_clock import ClockStatus
 from node.coordinator.classic_coordinator import ClassicCoordinator
 from node.coordinator.group_offsets import GROUP_OFFSETS_COMMAND, apply_group_offsets
 from node.coordinator.group_reports import describe_for_sdk, topics_of
@@ -68,6 +69,8 @@ SNAPSHOT_FORMAT = 4
 """Newest snapshot format. Formats 1 (offsets), 2 (groups) and 3 (transactions) are written while they suffice."""
 PARITY_PREFIX = b"\xf7"
 """Precedes each command from PARITY_FEATURE on, and selects the limits with which it is applied."""
+REWIND_COMMAND = 246
+"""First byte of the command that moves the log time back after a clock error. The new time follows as CBOR."""
 HEARTBEAT_WAIT_MS_MAX = 30_000
 """Maximum long-poll time of a heartbeat."""
 EXPIRE_RETRY_MS = 200
@@ -96,6 +99,9 @@ class CoordinatorState:
         limits = LIMITS if command.startswith(PARITY_PREFIX) else LEVEL_6_LIMITS
         self.positions.limits = self.groups.limits = self.classic.limits = self.transactions.table.limits = limits
         command = command.removeprefix(PARITY_PREFIX)
+        if command[0] == REWIND_COMMAND:
+            self._rewind(cbor2.loads(command[1:]))
+            return None
         if command[0] == TRANSACTION_COMMAND:
             return self.transactions.apply_command(command)
         if command[0] == GROUP_COMMAND:
@@ -130,6 +136,17 @@ class CoordinatorState:
         if isinstance(decoded, ForgetTopic):
             self._wake_members(self.groups.remove_topic(decoded.topic_id))
         return None
+
+    @property
+    def log_time_ms(self) -> int:
+        clocks = self.groups, self.transactions.table, self.transactions.staged
+        return max(self.positions.last_log_time_ms, *(each.log_time_ms for each in clocks))
+
+    def _rewind(self, to_ms: int) -> None:
+        self.positions.cap_times(to_ms)
+        self.transactions.table.cap_times(to_ms)
+        for each in self.groups, self.transactions.staged:
+            each.log_time_ms = min(each.log_time_ms, to_ms)
 
     def _apply_group(self, index: int, command: bytes) -> MemberAssignment | None:
         decoded = decode_group_command(command)
@@ -247,6 +264,7 @@ class Coordinator(Actor):
         send_marker: SendMarker,
         find_topic: Callable[[str | int], Topic | None] = lambda key: None,
         has_parity: Callable[[], bool] = lambda: False,
+        clock_status: ClockStatus | None = None,
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
@@ -267,6 +285,7 @@ class Coordinator(Actor):
         self._refusal = refusal
         self._on_leadership = on_leadership
         self.wall_ms = wall_ms
+        self._clock_status = clock_status or ClockStatus()
         self._partition_count = partition_count
         self._sessions: Deadlines[MemberKey] = Deadlines()
         self._expiring: dict[MemberKey, Promise[None]] = {}
@@ -296,6 +315,14 @@ class Coordinator(Actor):
         self.transactions.stop()
         self.classic.stop()
         self.stop()
+
+    def rewind_if_ahead(self) -> None:
+        if self.replica.ready and self._clock_status.must_rewind(self.state.log_time_ms, self.wall_ms()):
+            self.replica.submit(bytes([REWIND_COMMAND]) + cbor2.dumps(self.wall_ms()))
+
+    def expiry_time_ms(self) -> int:
+        """Return the time by which unused offsets expire, which is 0 in the grace period after a clock jump."""
+        return self.wall_ms() if self.host.clock.monotonic_ns() >= self._clock_status.grace_until_ns else 0
 
     def _note_empty(self, name: str) -> None:
         if self.replica.ready and self.has_parity():

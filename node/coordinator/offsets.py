@@ -225,7 +225,7 @@ class OffsetStore:
         self._metadata_bytes = 0
         self._last_expiry_ms = 0
         self.last_log_time_ms = 0
-        """The latest commit timestamp. Never decreases."""
+        """The latest commit timestamp. Only `cap_times` lowers it."""
         self._snapshot_views: TableViews[str] = TableViews()
 
     def __len__(self) -> int:
@@ -339,6 +339,15 @@ class OffsetStore:
             if since_ms and log_time_ms - since_ms >= RETENTION_MS:
                 for topic_id in self.topic_ids(name):
                     self._forget(name, topic_id)
+
+    def cap_times(self, time_ms: int) -> None:
+        """Lower the times that decide on expiry to at most `time_ms`."""
+        self.last_log_time_ms = min(self.last_log_time_ms, time_ms)
+        self._last_expiry_ms = min(self._last_expiry_ms, time_ms)
+        for name, kafka in self._kafka.items():
+            if kafka.idle_since_ms > time_ms:
+                self._snapshot_views.before_change(name)
+                kafka.idle_since_ms = time_ms
 
     def _forget(self, subscription: str, topic_id: int) -> None:
         self._snapshot_views.before_change(subscription)

@@ -13,6 +13,7 @@ from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.features import PARITY_FEATURE, check_features
 from cluster.model.names import feature_of_name
+from node.clock.cluster_clock import ClockStatus
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.transaction_coordinator import SendMarker
 from node.groups.leader_hints import LeaderHints
@@ -41,9 +42,11 @@ class CoordinatorRegistry:
         leader_hints: LeaderHints,
         groups: GroupRegistry,
         on_leadership: Callable[[Group, bool], None],
+        clock_status: ClockStatus,
     ) -> None:
         self._host = host
         self._clock = clock
+        self._clock_status = clock_status
         self._catalogue = catalogue
         self._leader_hints = leader_hints
         self._groups = groups
@@ -93,6 +96,10 @@ class CoordinatorRegistry:
         for entry in self._open.values():
             entry.coordinator.on_partitions_added()
 
+    def rewind_if_ahead(self) -> None:
+        for entry in self._open.values():
+            entry.coordinator.rewind_if_ahead()
+
     def _create(self, number: int) -> Coordinator:
         return Coordinator(
             self._host,
@@ -104,6 +111,7 @@ class CoordinatorRegistry:
             lambda *marker: self.send_marker(*marker),
             self._find_topic,
             lambda: self._catalogue.features >= PARITY_FEATURE,
+            self._clock_status,
         )
 
     def _find_topic(self, key: str | int) -> Topic | None:

@@ -13,6 +13,7 @@ from typing import Protocol
 import trio
 
 from cluster.admission.limits import NodePressure
+from node.clock.monitor import ClockMonitor
 from node.delivery.discard_counts import DISCARD_REASONS
 from node.groups.registry import GroupRegistry
 from node.metadata.service import Metadata
@@ -49,6 +50,7 @@ class MonitoredNode(Protocol):
     groups: GroupRegistry
     metadata: Metadata
     watch: ResourceMonitor
+    clock_monitor: ClockMonitor
     store: Store
     replicas: Replicas
     peers: Peers
@@ -117,6 +119,8 @@ class MetricsCollector:
         page.put(metrics.MEMORY_PERCENT, pressure.memory_percent)
         page.put(metrics.LOOP_LAG, node.watch.lag_ms / 1_000)
         page.put(metrics.LOOP_STALLS, node.watch.stalls)
+        page.put(metrics.CLOCK_ERROR, node.clock_monitor.error_ms / 1_000)
+        page.put(metrics.CLOCK_GRACE, node.clock_monitor.grace_ms / 1_000)
         page.put(metrics.OVERFLOWS, host.overflows)
         page.put(metrics.ACTORS_READY, host.ready)
         page.put(metrics.ACTOR_FAILURES, host.failures)

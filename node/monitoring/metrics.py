@@ -43,6 +43,11 @@ COMPACTION_READ = Metric("compaction_read_bytes_total", "counter", "Bytes read b
 COMPACTION_WRITTEN = Metric("compaction_written_bytes_total", "counter", "Bytes written by segment compaction.")
 SNAPSHOTS = Metric("snapshot_files", "gauge", "Snapshot files.")
 
+CLOCK_ERROR = Metric(
+    "clock_error_seconds", "gauge", "How far the system clock is ahead of the cluster's time; 0 if they agree."
+)
+CLOCK_GRACE = Metric("clock_grace_seconds", "gauge", "Time until deletion by age resumes after a clock jump.")
+
 REPLICAS = Metric("raft_replicas", "gauge", "Raft replicas on this node.")
 LEADERS = Metric("raft_leaders", "gauge", "Raft groups that this node leads.")
 QUIESCED = Metric("raft_asleep_replicas", "gauge", "Idle replicas that are quiesced.")

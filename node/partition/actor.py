@@ -19,6 +19,7 @@ from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, stamps_append_time
+from node.clock.cluster_clock import STEP_MS
 from node.delivery.inflight_window import WINDOW_LIMIT
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
@@ -43,6 +44,7 @@ from node.partition.settings_barrier import SettingsBarrier
 from node.partition.stream_group_reads import StreamGroupReads
 from node.partition.stream_reader import StreamReader
 from node.partition.subscription_sync import SubscriptionSync
+from node.partition.time_correction import correct_time
 from node.records.cache import RecordCache
 from node.records.entries import KIND_COMMANDS
 from node.state.machine import PartitionState
@@ -70,6 +72,7 @@ class Partition(Actor):
         self._is_follower = False
         """Whether this replica is a Raft follower, and so may serve follower reads."""
         self.log_clock = LogClock()
+        self._correction_index = 0  # the entry that the leader role waits for, if it corrects the log time
         self.state = PartitionState(topic.kind == "queue")
         self.limits = LimitLog(context.pressure.limits_reached, context.clock.monotonic_ns)
         self.admission = PartitionAdmission(
@@ -159,6 +162,8 @@ class Partition(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Pass the messages to the leader. A follower serves the fetches it can and rejects all other requests."""
         now_ns = self._context.clock.monotonic_ns()
+        if self.leader is not None and self.failure is None and self._may_have_wrong_time(now_ns):
+            self._correction_index = correct_time(self, self._context, now_ns)
         if self.failure is not None or self.leader is None:
             reject_all(self._serve_follower_reads(messages, now_ns), self.refusal())
             self._follower_housekeeping(now_ns)
@@ -171,6 +176,9 @@ class Partition(Actor):
                 InternalError(f"internal error in {self.name}; the request may or may not have been applied"),
             )
             raise
+
+    def _may_have_wrong_time(self, now_ns: int) -> bool:
+        return self.state.rewound is not None or abs(self.log_time_ms(now_ns) - self.wall_ms()) > STEP_MS
 
     @property
     def holds_leases(self) -> bool:
@@ -270,11 +278,14 @@ class Partition(Actor):
         before = self.state.last_stable_offset, self.state.next_offset
         leader, start_offset = self.leader, self.state.start_offset
         completed: list[tuple[Waiter, Any]] = []
+        is_corrected = False
         for entry in entries:
             results = self.state.apply(entry)
             self.retention.release_pending |= entry.kind == KIND_COMMANDS
             if leader is not None:
                 completed.extend(leader.proposals.pop_applied(entry, results))
+            elif entry.index == self._correction_index:
+                is_corrected = True
         if self.state.start_offset != start_offset and not self.state.is_queue:  # a stream append can trim
             self.retention.release_pending = True
         if self.state.imported.is_active:
@@ -289,6 +300,8 @@ class Partition(Actor):
                 if self.publishes.length.must_evict(self.publishes.leasable_next):
                     self.schedule_turn()
                 return
+        if is_corrected:
+            self.role_changed(RoleChange(self.publishes.term, Role.LEADER, ready=True))
         if has_new_records:
             self.fetches.wake()
         if self.retention.release_pending and self.alarm_ns is None and not self.stopped:
@@ -318,7 +331,7 @@ class Partition(Actor):
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""
         change = self._settings_barrier.effective_role(change, self.group, self.role_changed)
-        now_ns = self._context.clock.monotonic_ns()
+        now_ns, self._correction_index = self._context.clock.monotonic_ns(), 0
         if (leader := self.leader) is not None:
             self.leader = None
             self.failure = self._not_serving_error(change)

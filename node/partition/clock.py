@@ -1,7 +1,8 @@
 """Log time: a leader's millisecond clock that tracks wall time without jumping.
 
 Replicated deadlines, delays and retention use log time, so it must not go backwards, stand still, or jump when the
-system clock is set. It advances with monotonic time and is slewed towards wall time, like adjtime(3).
+system clock is set. It advances with monotonic time and is slewed towards wall time, like adjtime(3). Larger
+errors are left to node/partition/time_correction.py.
 """
 
 from __future__ import annotations

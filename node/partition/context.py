@@ -14,6 +14,7 @@ from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.features import FEATURES, PARITY_FEATURE
+from node.clock.cluster_clock import ClockStatus
 from node.groups.leader_hints import LeaderHints
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import SendBatch
@@ -95,6 +96,7 @@ class PartitionContext:
     """Returns whether a node is reachable from this one."""
     is_restoring: Callable[[], bool] = lambda: False
     """Returns whether a backup is being restored into the cluster."""
+    clock_status: ClockStatus = field(default_factory=ClockStatus)
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)

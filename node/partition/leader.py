@@ -355,9 +355,23 @@ class PartitionLeader:
             self._dispatcher.clear_cache()
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
-        self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms))
-        self._queue_retention.check(log_time_ms)
-        self._replica.cleaner.poll(log_time_ms)
+        may_age = now_ns >= self._grace_until_ns()
+        self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms if may_age else 0))
+        if may_age:
+            self._queue_retention.check(log_time_ms)
+            self._replica.cleaner.poll(log_time_ms)
+
+    def _grace_until_ns(self) -> int:
+        """Return when deletion by age resumes, if the oldest record is from before a jump of the clock, or 0."""
+        status, state = self._context.clock_status, self._state
+        return status.grace_until_ns and status.keeps_until_ns(state.time_index.stored_by_ms(state.start_offset))
+
+    def _aging_ns(self, due_ms: int | None) -> int | None:
+        """Return when a deletion that is due at a log time may run. One that is due at 0 is for size."""
+        if due_ms is None:
+            return None
+        due_ns = self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS
+        return max(due_ns, self._grace_until_ns()) if due_ms else due_ns
 
     def _request_housekeeping(self) -> None:
         self._retention.release_pending = True
@@ -368,6 +382,7 @@ class PartitionLeader:
             self._fetches.next_deadline_ns,
             self._replica.admission.next_deadline_ns(),
             self._next_housekeeping_ns(),
+            self._aging_ns(self._queue_retention.next_ms()),
             self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
         ]
         for due_ms in (
@@ -376,7 +391,6 @@ class PartitionLeader:
             self._dispatcher.retry_ms,
             self._receives.next_ms,
             self._orphans.next_ms,
-            self._queue_retention.next_ms(),
             *self._expiry.deadlines_ms(),
         ):
             if due_ms is not None:
@@ -389,14 +403,10 @@ class PartitionLeader:
             return self._retention.next_release_ns
         if self._state.is_queue:
             return None
-        due_ms = self._retention.due_ms(self._replica.topic.settings)
-        due_ns = (
-            None
-            if due_ms is None
-            else max(self._retention.next_trim_ns, self._replica.log_clock.monotonic_ns_at(due_ms))
-        )
+        trim_ns = self._aging_ns(self._retention.due_ms(self._replica.topic.settings))
+        due_ns = None if trim_ns is None else max(self._retention.next_trim_ns, trim_ns)
         clean_ms = self._replica.cleaner.due_ms(self._publishes.log_time_ms)
         if clean_ms is None:
             return due_ns
-        clean_ns = self._replica.log_clock.monotonic_ns_at(clean_ms)
+        clean_ns = max(self._replica.log_clock.monotonic_ns_at(clean_ms), self._grace_until_ns())
         return clean_ns if due_ns is None else min(due_ns, clean_ns)

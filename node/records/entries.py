@@ -221,6 +221,10 @@ class Command(IntEnum):
     """(subscription, items, hidden_ms): like EXTEND, or RETURN for 0, but also after the leases have ended."""
     FORGET_DEDUP_IDS = 272
     """(): forget a queue's deduplication ids."""
+    REWIND_TIME = 273
+    """(to_ms): move the log time back, with the times that were stored since (cluster/model/time_shift.py)."""
+    UNDO_REWIND = 274
+    """(): move the log time and the stored times forward by the size of the last REWIND_TIME."""
     ACK_DELIVERED = 190
     """(subscription, items): like ACK, for records that were delivered under any lease, even one that ended."""
 
@@ -288,7 +292,7 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.DEAD_LETTERS_ROUTED: ACCOUNTING_FEATURE,
     Command.TRIM_DEAD_LETTERS: EXTENDED_OPERATIONS_FEATURE,
     Command.REDRIVE_PASSED: EXTENDED_OPERATIONS_FEATURE,
-    **dict.fromkeys(range(Command.COUNT_DISCARDS, Command.FORGET_DEDUP_IDS + 1), PARITY_FEATURE),
+    **dict.fromkeys(range(Command.COUNT_DISCARDS, Command.UNDO_REWIND + 1), PARITY_FEATURE),
     Command.SETTINGS_BARRIER: EXTENDED_OPERATIONS_FEATURE,
     **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), EXTENDED_OPERATIONS_FEATURE),
 }

@@ -37,8 +37,10 @@ class CommitGroupOffsetsRpc(TypedRpc[None]):
     offsets: list[GroupOffset]
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
-        now_ms = coordinator.wall_ms()
-        commits = encode_commits(self.group, self.offsets, now_ms)
+        commits, now_ms = (
+            encode_commits(self.group, self.offsets, coordinator.wall_ms()),
+            coordinator.expiry_time_ms(),
+        )
         command = CommitGroupOffsets(
             self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_parity()
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
@@ -52,6 +52,12 @@ class DedupTable:
     def clear(self) -> None:
         self._entries.clear()
         self._order.clear()
+
+    def shift_times(self, shift: Callable[[int], int]) -> None:
+        self._order = deque(
+            (name, offset, shift(at_ms), each) for name, offset, at_ms, each in self._entries.values()
+        )
+        self._entries = {entry[0]: entry for entry in self._order}
 
     def original(self, dedup_id: str) -> tuple[int, str] | None:
         """Return the (offset, message id) of the record that holds an id, or None if it has been forgotten."""

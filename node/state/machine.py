@@ -13,6 +13,7 @@ from typing import Any
 
 import cbor2
 
+from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.delivery.attributes import RecordAttributes
 from node.delivery.discard_counts import DiscardCounts
@@ -66,7 +67,8 @@ class PartitionState:
         self.is_queue = is_queue
         self.start_offset = 0  # the lowest readable offset
         self.next_offset = 0  # the offset of the next record; start_offset <= next_offset
-        self.log_time_ms = 0  # the highest log time applied; never decreases
+        self.log_time_ms = 0  # the highest log time applied; only REWIND_TIME lowers it
+        self.rewound: TimeShift | None = None  # the last REWIND_TIME, until it is undone
         self.barrier_version = 0  # the catalogue version a leader needs to serve; never decreases
         self.producers = ProducerTable()
         self.forward_dedup = ForwardDedupTable()
@@ -231,6 +233,7 @@ class PartitionState:
                 if each.window.lost_several
             },
             "redrive": self.redrive.snapshot(),
+            "rewound": self.rewound and list(self.rewound),
             "stream": self.stream_marks.snapshot(),
             "stream_groups": self.stream_groups.snapshot(),
             "subscribed": {
@@ -276,6 +279,7 @@ class PartitionState:
         state.discards = DiscardCounts(parts.get("discards", {}))
         state.discards.node_totals = {node: (run, total) for node, run, total in parts.get("dropped_by", ())}
         state.barrier_version = parts.get("heeded", 0)
+        state.rewound = TimeShift(*parts["rewound"]) if "rewound" in parts else None
         state.usage = QueueUsage.restored(parts.get("usage", ()))
         state.compaction = CompactionState.restored(parts.get("compacted", ()))
         state.stream_marks = StreamMarks.restored(parts.get("stream", ()))

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import Any
 
@@ -118,6 +118,9 @@ class TimeIndex:
                 del column[:point]
         if start_offset > self._offsets[-1]:
             self._offsets[-1] = start_offset
+
+    def shift_times(self, shift: Callable[[int], int]) -> None:
+        self._log_times[:] = array("q", map(shift, self._log_times))
 
     def snapshot(self) -> list[Any]:
         """Encode as [format, start offset, offsets, bytes, log times, timestamps], with delta-encoded lists."""

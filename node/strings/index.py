@@ -6,7 +6,7 @@ is a scan cursor that stays valid through changes and on every replica.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from typing import Any
 
@@ -64,6 +64,15 @@ class StringIndex(Struct, array_like=True):
             self.earliest_ms[number] = min(deadlines)
         self._store(number, values)
         return list(expired.values())
+
+    def shift_deadlines(self, shift: Callable[[int], int]) -> None:
+        for number in list(self.earliest_ms):
+            values = self.bucket(number)
+            for value in values.values():
+                if value.deadline_ms is not None:
+                    value.deadline_ms = shift(value.deadline_ms)
+                    self.earliest_ms[number] = min(value.deadline_ms, self.earliest_ms[number])
+            self._store(number, values)
 
     def bucket(self, number: int) -> dict[str, Value]:
         bucket = self.buckets.get(number)

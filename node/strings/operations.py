@@ -88,6 +88,8 @@ class Command(Struct, array_like=True, gc=False):
     is_import: bool = False
     """Whether the values come from the catalogue. They are ignored once a client has written."""
     expired_buckets: list[int] = []
+    rewind_to_ms: int = 0
+    """The time to which the log time goes back after a clock error, or 0."""
 
 
 def encode_command(command: Command) -> list[bytes]:

@@ -12,6 +12,7 @@ from typing import Any
 from cluster.admission.limits import NodePressure
 from cluster.admission.partition import NODE_RETRY_MS, STORAGE_FULL_RETRY_MS
 from cluster.catalogue.keys import STRINGS_TOPIC
+from node.clock.cluster_clock import ClockStatus
 from node.groups.command_replica import CommandReplica
 from node.groups.disk_alarms import quorum_disk_pressure
 from node.strings.index import is_expired
@@ -45,12 +46,14 @@ class StringReplica(CommandReplica):
         pressure: NodePressure,
         refusal: Callable[[str, Group | None], PlaitError],
         on_role_change: Callable[[], None],
+        clock_status: ClockStatus,
     ) -> None:
         self.state = StringState()
         super().__init__(host, STRINGS_TOPIC, self.state, refusal, on_role_change)
         self._tasks = ActorTasks(self, tasks)
         self._log = log
         self._pressure = pressure
+        self.clock_status = clock_status
         self._next_offset = 0  # after the values that this leader has proposed
         self._sweeper = _Sweeper(self)
 
@@ -79,6 +82,11 @@ class StringReplica(CommandReplica):
     @property
     def now_ms(self) -> int:
         return max(self.host.clock.wall_ms(), self.state.log_time_ms)
+
+    def rewind_if_ahead(self) -> None:
+        wall_ms = self.host.clock.wall_ms()
+        if self.ready and self.clock_status.must_rewind(self.state.log_time_ms, wall_ms):
+            self.submit(encode_command(Command(None, rewind_to_ms=wall_ms))).then(lambda _: self._sweeper.replan())
 
     def close(self) -> None:
         self.stop()
@@ -196,16 +204,25 @@ class _Sweeper(Actor):
             self._planned_ms = due_ms
             self.host.alarm(min(deadline_ns, self.alarm_ns or deadline_ns), self, None)
 
+    def replan(self) -> None:
+        self._planned_ms = inf
+        self.schedule()
+
     def handle(self, messages: list[Any]) -> None:
         replica, state, now_ms = self._replica, self._replica.state, self._replica.now_ms
         self._planned_ms = inf
         if replica.group is not None and state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
             state.freed_bytes = 0
             replica.group.release()
-        if replica.ready and min(state.due_ms, state.unpin_ms) <= now_ms:
+        due_ms = min(state.due_ms, state.unpin_ms)
+        if replica.ready and due_ms <= now_ms and not self._is_in_grace(int(due_ms)):
             self._is_sweeping = True
             replica._tasks.spawn(self.name, self._sweep, now_ms)
         self.schedule()
+
+    def _is_in_grace(self, due_ms: int) -> bool:
+        """Strings that a jump of the clock has expired stay hidden, so that a correction brings them back."""
+        return self.host.clock.monotonic_ns() < self._replica.clock_status.keeps_until_ns(due_ms)
 
     async def _sweep(self, now_ms: int) -> None:
         replica, state = self._replica, self._replica.state

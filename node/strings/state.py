@@ -17,6 +17,7 @@ from struct import Struct
 from msgspec import msgpack, structs
 
 from cluster.model.key_commands import conditions_hold, new_deadline, stored_deadline
+from cluster.model.time_shift import TimeShift
 from node.state.request_results import RequestResults
 from node.strings import numbers
 from node.strings.index import StringIndex, is_expired
@@ -81,6 +82,8 @@ class StringState:
         """Raises OutcomeUnknown for a request that was retried too late."""
         self.log_time_ms = max(self.log_time_ms, TIME.unpack_from(payload)[0])
         command = _decode_command(memoryview(payload)[TIME.size :])
+        if command.rewind_to_ms:
+            self._rewind(TimeShift.rewind(self.log_time_ms, command.rewind_to_ms))
         # Values before the command's own are from a leader that failed before their command was replicated.
         unused = dict(self._staged)
         values = [value for each in command.operations for value in each.values if value.size_bytes]
@@ -186,6 +189,14 @@ class StringState:
         elif size_bytes:
             self._live.remove(offset, offset + offsets_of(size_bytes) - 1)
             self.freed_bytes += size_bytes
+
+    def _rewind(self, shift: TimeShift) -> None:
+        self.log_time_ms = shift.of(self.log_time_ms)
+        self.index.shift_deadlines(shift.of_key_deadline)
+        self.due_ms = min(self.index.earliest_ms.values(), default=inf)
+        self.pinned = OrderedDict(
+            (offset, (shift.of(at_ms), size)) for offset, (at_ms, size) in self.pinned.items()
+        )
 
     def _expire(self, buckets: list[int]) -> None:
         for number in buckets:

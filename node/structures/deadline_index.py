@@ -7,7 +7,7 @@ keep their deadline but are not queued.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from node.structures.incremental_free import Garbage
 from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpack_runs
@@ -69,6 +69,16 @@ class DeadlineIndex:
         if removed:
             self._times.assign(first, last, None)
             self.records -= sum(high - low + 1 for low, high, _ in removed)
+
+    def shift_times(self, first: int, shift: Callable[[int], int]) -> None:
+        """Change the deadlines of the runs that begin at or after `first`. Suspended records stay suspended."""
+        for low, high, deadline_ms in [run for run in self._times if run[0] >= first]:
+            when, shifted_ms = deadline_ms << OFFSET_BITS, shift(deadline_ms)
+            queued = list(self._queue.between(when | low, when | high))
+            self._queue.remove(when | low, when | high)
+            self._times.assign(low, high, shifted_ms)
+            for entry in queued:
+                self._enqueue(entry & OFFSET_MASK, shifted_ms)
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Any, Protocol
 
+from cluster.model.time_shift import TimeShift
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, Rules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
 from node.delivery.subscription import SharedSubscription
@@ -33,6 +34,7 @@ class Importable(State, Protocol):
 
     is_queue: bool
     log_time_ms: int
+    rewound: TimeShift | None
     imported: ImportProgress
     producers: ProducerTable
     forward_dedup: ForwardDedupTable
@@ -85,7 +87,7 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
         raise imported
     imported.imported = ImportProgress(state.imported.export_id)
-    imported.log_time_ms = max(imported.log_time_ms, log_time_ms)
+    imported.log_time_ms, imported.rewound = max(imported.log_time_ms, log_time_ms), None
     imported.barrier_version, imported.usage, imported.discards = (
         state.barrier_version,
         state.usage,

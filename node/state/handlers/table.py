@@ -20,6 +20,7 @@ from node.state.handlers import (
     stream_references,
     streams,
     subscriptions,
+    time_shift,
     usage,
 )
 from node.state.handlers.interface import State
@@ -49,6 +50,8 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.COUNT_DISCARDS: queues.count_discards,
     Command.PURGE: queues.purge_step,
     Command.FORGET_DEDUP_IDS: lambda state, *_: state.dedup.clear(),
+    Command.REWIND_TIME: time_shift.rewind,
+    Command.UNDO_REWIND: time_shift.undo_rewind,
     Command.DROP: queues.drop,
     Command.DEAD_LETTER: queues.dead_letter,
     Command.EVICT: queues.evict,

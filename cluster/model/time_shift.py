@@ -1,0 +1,28 @@
+"""How stored times change when the log time is corrected. See docs/decisions/0017-clock-errors.md."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+KEY_WINDOW_MS = 3_600_000
+"""A Redis key's deadline moves with the log time if it is this close to it."""
+
+
+class TimeShift(NamedTuple):
+    """Moves the times from `since_ms` on by `by_ms`, but not before `since_ms`."""
+
+    since_ms: int
+    by_ms: int
+
+    @classmethod
+    def rewind(cls, log_time_ms: int, to_ms: int) -> TimeShift:
+        """Past events then happened at `to_ms` or earlier, and deadlines stay as far ahead as they were."""
+        return cls(to_ms, min(0, to_ms - log_time_ms))
+
+    def of(self, time_ms: int) -> int:
+        return time_ms if time_ms < self.since_ms else max(self.since_ms, time_ms + self.by_ms)
+
+    def of_key_deadline(self, deadline_ms: int) -> int:
+        """A key does not record when its deadline was set, so a distant one may be right, and stays."""
+        is_near = abs(deadline_ms + self.by_ms - self.since_ms) <= KEY_WINDOW_MS
+        return self.of(deadline_ms) if is_near else deadline_ms

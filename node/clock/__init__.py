@@ -1,0 +1,1 @@
+"""The time on which the nodes of a cluster agree."""

@@ -1,0 +1,54 @@
+"""The node's wall clock: the system's while that agrees with the cluster, and otherwise the cluster's time."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from replication.runtime.environment import Clock
+
+NS_PER_MS = 1_000_000
+TOLERANCE_MS = 5_000
+"""Clocks that differ by no more than this agree."""
+STEP_MS = 15_000
+"""A larger error of a log's time is corrected in one step."""
+
+
+@dataclass(slots=True)
+class ClockStatus:
+    """How far the node's time can be trusted. `ClockMonitor` keeps it current."""
+
+    is_agreed: bool = False
+    """Whether the time comes from a majority of the nodes, which may be a single node."""
+    jump_ms: int = 0
+    """By how much the time last changed without the monotonic clock, which includes downtime."""
+    jumped_to_ms: int = 0
+    grace_until_ns: int = 0
+    """The end of the grace period after a large jump forward, in monotonic time."""
+
+    def keeps_until_ns(self, time_ms: int) -> int:
+        """Return the monotonic time before which data must not be deleted for a time that has passed, or 0."""
+        return self.grace_until_ns if time_ms < self.jumped_to_ms else 0
+
+    def must_rewind(self, log_time_ms: int, wall_ms: int) -> bool:
+        return self.is_agreed and log_time_ms > wall_ms + STEP_MS
+
+
+class ClusterClock:
+    """Implements `Clock`. After a step of the system clock, it goes by monotonic time until `set` is called."""
+
+    def __init__(self, system: Clock) -> None:
+        self.system = system
+        self.status = ClockStatus()
+        self.monotonic_ns = system.monotonic_ns
+        self.sleep_until = system.sleep_until
+        self.set(system.wall_ms())
+
+    def set(self, wall_ms: int) -> None:
+        self._base_ms = wall_ms - self.monotonic_ns() // NS_PER_MS
+
+    def wall_ms(self) -> int:
+        monotonic_ms = self.monotonic_ns() // NS_PER_MS
+        base_ms = self.system.wall_ms() - monotonic_ms
+        if abs(base_ms - self._base_ms) <= TOLERANCE_MS:
+            self._base_ms = base_ms
+        return self._base_ms + monotonic_ms

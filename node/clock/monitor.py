@@ -1,0 +1,160 @@
+"""Compares the nodes' clocks, sets this node's time, and starts a grace period when it jumps forward."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import structlog
+
+from node.clock.agreement import Reading, agree, choose_time
+from node.clock.cluster_clock import NS_PER_MS, STEP_MS, ClusterClock
+from node.clock.time_file import read_time, write_time
+from plait.wire.errors import BadRequest, PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise, resolved
+from replication.runtime.environment import Environment
+
+CHANNEL = "clock"
+"""Peer channel. A node of an older version refuses it, and has no say."""
+CHECK_MS = 1_000
+COMPARE_MS = 5_000
+"""Interval between comparisons while nothing is wrong. Otherwise every check compares."""
+ROUND_TRIP_MS_MAX = 2_000
+FIRST_PEER_MS = 3_000
+"""How long a node that has no stored time waits for a peer's."""
+POLL_MS = 10
+SAVE_MS = 60_000
+DOWNTIME_MS = 1_800_000
+"""Apparent downtime beyond which the clock may be wrong."""
+GRACE_MS = 3_600_000
+
+_logger = structlog.get_logger("plait.clock")
+
+
+class ClockMonitor:
+    def __init__(self, environment: Environment, clock: ClusterClock, peers: Peers) -> None:
+        self._environment = environment
+        self._clock = clock
+        self._peers = peers
+        self._is_first = True
+        self._is_wrong = False
+        self._is_saving = False
+        self._next_save_ns = 0
+        peers.serve(CHANNEL, self._serve)
+
+    @property
+    def error_ms(self) -> int:
+        """By how much the system clock is ahead of the node's time, or 0 if they agree."""
+        reading = self._reading()
+        return 0 if agree(reading.system_ms, reading.cluster_ms) else reading.system_ms - reading.cluster_ms
+
+    @property
+    def grace_ms(self) -> int:
+        return max(0, self._clock.status.grace_until_ns - self._clock.monotonic_ns()) // NS_PER_MS
+
+    async def start(self) -> None:
+        """Find a time that is safe to use. In a cluster, call `compare` once a majority is up."""
+        clock, peers = self._clock, self._peers
+        stored = await self._environment.tasks.offload("identity", partial(read_time, self._environment.disk))
+        if stored is not None:
+            clock.set(stored.cluster_ms)
+            self._adopt_jump(stored)
+        until_ns = clock.monotonic_ns() + FIRST_PEER_MS * NS_PER_MS
+        while stored is None and peers.nodes_known() and not peers.nodes_up() and clock.monotonic_ns() < until_ns:
+            await self._sleep(POLL_MS)
+        if stored is None or not peers.nodes_known():
+            await self.compare()
+
+    async def run(self, on_check: Callable[[], None]) -> None:
+        compared_ns = self._clock.monotonic_ns()
+        while True:
+            on_check()
+            await self._sleep(CHECK_MS)
+            is_due = self._clock.monotonic_ns() - compared_ns >= COMPARE_MS * NS_PER_MS
+            if is_due or self.error_ms or not self._clock.status.is_agreed:
+                await self.compare()
+                compared_ns = self._clock.monotonic_ns()
+
+    async def compare(self) -> None:
+        clock, status = self._clock, self._clock.status
+        answers = [await each.wait() for each in [self._ask(node) for node in self._peers.nodes_up()]]
+        own, now_ms = self._reading(), clock.monotonic_ns() // NS_PER_MS
+        others = [each.after(now_ms) for each in answers if each is not None]
+        time_ms, is_agreed = choose_time([own, *others], len(self._peers.nodes_known()) + 1)
+        clock.set(time_ms)
+        status.is_agreed = is_agreed
+        if not agree(time_ms, own.cluster_ms):
+            self._on_jump(own.cluster_ms, time_ms, others)
+        self._is_first = False
+        self._report_error()
+        if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving:
+            self._is_saving, self._next_save_ns = True, clock.monotonic_ns() + SAVE_MS * NS_PER_MS
+            self._environment.tasks.spawn("clock/save", self._save)
+
+    def _on_jump(self, from_ms: int, to_ms: int, others: list[Reading]) -> None:
+        status, jump_ms = self._clock.status, to_ms - from_ms
+        self._next_save_ns = 0
+        if confirming := [each for each in others if each.is_agreed and agree(each.cluster_ms, to_ms)]:
+            self._adopt_jump(max(confirming, key=lambda each: each.grace_ms))
+        elif jump_ms > (DOWNTIME_MS if self._is_first else STEP_MS):
+            self._adopt_jump(Reading(0, 0, False, jump_ms, to_ms, GRACE_MS))
+            _logger.warning(
+                "the time has jumped forward, after long downtime or a clock error; older data is not deleted by "
+                "age during the grace period",
+                jump_s=jump_ms // 1_000,
+                grace_s=GRACE_MS // 1_000,
+            )
+        elif jump_ms < -STEP_MS:
+            self._adopt_jump(Reading(0, 0, False, jump_ms, to_ms))
+            _logger.warning("the time has jumped back", jump_s=-jump_ms // 1_000)
+        elif not self.grace_ms:
+            status.jump_ms = jump_ms
+
+    def _adopt_jump(self, reading: Reading) -> None:
+        status = self._clock.status
+        status.jump_ms, status.jumped_to_ms = reading.jump_ms, reading.jumped_to_ms
+        status.grace_until_ns = reading.grace_ms and self._clock.monotonic_ns() + reading.grace_ms * NS_PER_MS
+
+    def _report_error(self) -> None:
+        error_ms, was_wrong = self.error_ms, self._is_wrong
+        self._is_wrong = error_ms != 0
+        if self._is_wrong and not was_wrong:
+            _logger.warning("the system clock is wrong, and is not used; correct it", ahead_s=error_ms // 1_000)
+        elif was_wrong and not self._is_wrong:
+            _logger.info("the system clock is right again")
+
+    def _reading(self) -> Reading:
+        clock, status = self._clock, self._clock.status
+        times = clock.system.wall_ms(), clock.wall_ms()
+        return Reading(*times, status.is_agreed, status.jump_ms, status.jumped_to_ms, self.grace_ms)
+
+    def _ask(self, node: int) -> Promise[Reading | None]:
+        """Resolve with a peer's reading as of this node's monotonic time 0, or None if it gives none in time."""
+        answer: Promise[Reading | None] = Promise()
+        sent_ms = self._clock.monotonic_ns() // NS_PER_MS
+
+        def on_response(done: Promise[Any]) -> None:
+            trip_ms = self._clock.monotonic_ns() // NS_PER_MS - sent_ms
+            if isinstance(done.error, PlaitError) or trip_ms > ROUND_TRIP_MS_MAX:
+                answer.resolve(None)
+            else:
+                answer.resolve(Reading(*done.result()[0][: len(Reading._fields)]).after(-sent_ms - trip_ms // 2))
+
+        self._peers.call(node, CHANNEL, ["read"], timeout_ms=ROUND_TRIP_MS_MAX).then(on_response)
+        return answer
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if head != ["read"]:
+            raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
+        return resolved((list(self._reading()), ()))
+
+    async def _save(self) -> None:
+        environment = self._environment
+        await environment.tasks.offload("identity", partial(write_time, environment.disk, self._reading()))
+        self._is_saving = False
+
+    async def _sleep(self, duration_ms: int) -> None:
+        await self._clock.sleep_until(self._clock.monotonic_ns() + duration_ms * NS_PER_MS)

@@ -1,0 +1,71 @@
+"""Brings a partition's log time back to the cluster's time after a clock error.
+
+The leader role holds many times of its own. So it ends when the command is proposed, and restarts once that is
+applied, as if the leader had changed.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Protocol
+
+import structlog
+
+from cluster.model.features import PARITY_FEATURE
+from node.clock.cluster_clock import STEP_MS
+from node.partition.clock import LogClock
+from node.partition.context import PartitionContext
+from node.partition.publish import PublishHandler
+from node.records.entries import KIND_COMMANDS, Command, encode_commands
+from node.state.machine import PartitionState
+from plait.wire.errors import PlaitError
+from replication.group.driver import Group
+from replication.machine.interface import Proposal, Role, RoleChange
+
+RETURN_MS = 1_800_000
+"""A jump forward that is this close to the size of the last rewind shows that the rewind was the error."""
+
+_logger = structlog.get_logger("plait.partition")
+
+
+class LeadingReplica(Protocol):
+    name: str
+    group: Group
+    state: PartitionState
+    log_clock: LogClock
+    publishes: PublishHandler
+
+    def log_time_ms(self, now_ns: int) -> int: ...
+    def role_changed(self, change: RoleChange) -> None: ...
+
+
+def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int) -> int:
+    """Correct the leader's log time if it is wrong. Return the index of the entry that does so, or 0."""
+    status, state = context.clock_status, replica.state
+    log_time_ms, wall_ms = replica.log_time_ms(now_ns), context.clock.wall_ms()
+    if not status.is_agreed or replica.publishes.is_importing:
+        return 0
+    if status.must_rewind(log_time_ms, wall_ms):
+        return _propose(replica, context, log_time_ms, [Command.REWIND_TIME, wall_ms])
+    if state.rewound is not None:
+        least_ms = -state.rewound.by_ms - STEP_MS
+        if least_ms < status.jump_ms < least_ms + RETURN_MS and wall_ms - state.log_time_ms > least_ms:
+            return _propose(replica, context, 0, [Command.UNDO_REWIND])
+    if wall_ms > log_time_ms + STEP_MS and now_ns >= status.grace_until_ns:
+        replica.log_clock.reset()
+    return 0
+
+
+def _propose(replica: LeadingReplica, context: PartitionContext, log_time_ms: int, command: list[Any]) -> int:
+    publishes = replica.publishes
+    if context.features() < PARITY_FEATURE or publishes.proposals:  # those already have the wrong time
+        return 0
+    payload = encode_commands(log_time_ms, [command])
+    with suppress(PlaitError):  # the next turn tries again
+        index = replica.group.propose(
+            [Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload)], publishes.term
+        )
+        _logger.debug("log time is corrected", partition=replica.name, command=command[0].name)
+        replica.role_changed(RoleChange(publishes.term, Role.LEADER, ready=False))
+        return index
+    return 0
