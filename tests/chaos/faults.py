@@ -27,6 +27,7 @@ EARLY_S_MAX = 0.8
 """A node that is killed while it starts is killed within this time."""
 CLOCK_STEP_S_MAX = 7_200
 """Maximum clock skew."""
+WRONG_START_S = 10 * 86_400
 WRITES_PER_S = (3, 40)
 """Of a slow disk."""
 
@@ -254,6 +255,18 @@ async def clock_step(fleet: Fleet, random: Random) -> None:
             box.step_clock(0)
 
 
+async def start_with_wrong_clock(fleet: Fleet, random: Random) -> None:
+    """The error is beyond the topics' retention, and lasts long enough for the node to lead and to check that."""
+    with taken(fleet, random) as (box,):
+        await box.stop()
+        box.step_clock(random.choice((-1, 1, 1)) * WRONG_START_S)
+        try:
+            await fleet.bring_back(box)
+            await _pause(random, 10.0, 6.0)
+        finally:
+            box.step_clock(0)
+
+
 # members
 
 
@@ -347,6 +360,7 @@ KINDS = (
     Kind("read-only disk", read_only_disk, 5),
     Kind("slow disk", slow_disk, 5),
     Kind("clock step", clock_step, 5),
+    Kind("start with a wrong clock", start_with_wrong_clock, 2, alone=True),
     Kind("kill while one joins", join, 4, alone=True),
     Kind("kill while one leaves", leave, 3, alone=True),
     Kind("lost, and kill", lose, 2, alone=True),

@@ -80,6 +80,8 @@ class Cluster:
         self.random = Random(f"world {plan.seed}")
         self.internet = Internet(Random(f"internet {plan.seed}"))
         self.weather = FrameWeather(Random(f"weather {plan.seed}"), [PEER_PORT])
+        self.wrong_clocks: set[str] = set()
+        """The machines whose wall clock has jumped."""
         self.healed = trio.Event()
         self.checkers: dict[int, GroupChecker] = {}
         self.cores: dict[int, dict[int, RaftCore]] = {}

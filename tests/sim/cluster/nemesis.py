@@ -7,6 +7,7 @@ group's voters, since recovery is otherwise impossible.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,8 @@ from tests.sim.faults import FaultKind, OperationKind
 if TYPE_CHECKING:
     from tests.sim.cluster.box import Box
     from tests.sim.cluster.cluster import Cluster
+
+DAY_MS = 86_400_000
 
 
 class Nemesis:
@@ -209,8 +212,24 @@ class Nemesis:
         return True
 
     def _wall_jump(self, fault: PlannedFault, random: Random) -> bool:
-        self._box(fault.node).clock.step_wall(random.choice((-3_600_000, -1_000, 1_000, 3_600_000)))
+        """Only the checkers of the gateways follow a rewind of the log time, so only there all clocks go back."""
+        world, box = self._world, self._box(fault.node)
+        jump_ms = random.choice((-1, 1)) * random.choice((1_000, 8_000, 3_600_000, 10 * DAY_MS))
+        if world.plan.layer == "gateways" and random.random() < 0.6:
+            self._step_all_clocks(-20 * DAY_MS)
+            if random.random() < 0.5:
+                self._after(replace(fault, for_ms=3_000), lambda: self._step_all_clocks(20 * DAY_MS))
+        elif world.plan.layer == "fleets" or len(world.machines) == 1:  # where one node can be the majority
+            box.clock.step_wall(max(-1_000, min(jump_ms, 1_000)))
+        else:
+            world.wrong_clocks.add(box.name)
+            box.clock.step_wall(round(jump_ms * random.uniform(1, 2)))  # so that two do not agree
         return True
+
+    def _step_all_clocks(self, jump_ms: int) -> None:
+        for box in self._world.machines:
+            self._world.wrong_clocks.add(box.name)
+            box.clock.step_wall(jump_ms)
 
     # ---- disks
 

@@ -147,6 +147,10 @@ GATEWAY_STATES = (
     "cancelled consumer settled",
     "visibility changed",
     "deduplication ids forgotten",
+    "log time rewound",
+    "classic group rebalanced",
+    "partition given to a member",
+    "stream entry claimed",
 )
 STATES = {
     "groups": GROUP_STATES,

@@ -9,6 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+import trio
+
 import node.delivery.overflow
 import node.delivery.purge
 import node.dispatch.dispatcher
@@ -52,6 +54,7 @@ from tests.sim.cluster.brokers.dispatch_checker import Attached
 from tests.sim.cluster.checkers import Broken, GroupChecker
 from tests.sim.cluster.plan import Shape
 from tests.sim.cluster.settings import settings_of
+from tests.sim.environment import EPOCH_MS
 
 if TYPE_CHECKING:
     from tests.sim.cluster.brokers.process import BrokerProcess
@@ -60,6 +63,8 @@ LIFE: ContextVar[BrokerProcess] = ContextVar("LIFE")
 """The process that a task is of."""
 APPLYING: ContextVar[Partition | None] = ContextVar("APPLYING", default=None)
 """The queue's partition that applies entries at this moment, where the queue lets go of what it has."""
+AHEAD_MS_MAX = 600_000
+"""Above what small steps and fast clocks add up to."""
 RELEASE_MS = 300
 """How often partitions tell their logs what they no longer need, while they are simulated."""
 
@@ -130,6 +135,7 @@ def _apply(
         life.applied[replica] = entries[-1].index
     for entry in entries:
         if checker.applied_entry(entry) and isinstance(replica, Partition):
+            check_time(life, replica.name, entry)
             if entry.kind == KIND_BATCH and life.world.wishes is not None and replica.topic.name == NAME:
                 life.world.delivery_checker.stored(replica.name, entry)
                 _tell_content(life.world.wishes, replica.number, entry)
@@ -147,6 +153,19 @@ def _apply(
         apply(entries)
     finally:
         APPLYING.reset(before)
+
+
+def check_time(life: BrokerProcess, partition: str, entry: Entry) -> None:
+    """One wrong clock does not set the log time."""
+    if entry.kind == KIND_COMMANDS:
+        stamp_ms, commands = decode_commands(entry.payload)
+        if commands[0][0] in (Command.REWIND_TIME, Command.UNDO_REWIND):
+            life.world.events.reached("log time rewound" if stamp_ms else "rewind undone")
+    else:
+        stamp_ms = read_envelope(entry.payload).log_time_ms
+    ahead_ms = stamp_ms - EPOCH_MS - trio.current_time() * 1_000
+    if ahead_ms > AHEAD_MS_MAX and len(life.world.wrong_clocks) <= 1:
+        life.world.checker(0).broken(f"the log time of {partition} is {ahead_ms / 1_000:.0f} s ahead")
 
 
 def _is_watched(life: BrokerProcess, replica: Partition) -> bool:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import DEDUP_WINDOW_MS_DEFAULT
 from node.broker.consumer import Attachment
 from node.broker.consumers import ConsumerOptions
@@ -224,6 +225,7 @@ class Visibility(_Consuming):
         super().__init__(world, {"max_deliveries": self.RECEIVES_MAX, "dead_letter": "dead"})
         self.is_fifo = self.random.random() < 0.7
         self._remembered_until_ms: dict[bytes, int] = {}
+        self._shift = TimeShift(0, 0)  # the last one
         self._hidden_until_ms: dict[int, int] = {}
         self._check_order, self.log.on_record = self.log.on_record, self._on_record
 
@@ -265,6 +267,11 @@ class Visibility(_Consuming):
         if command[0] == Command.FORGET_DEDUP_IDS:
             self.reached("deduplication ids forgotten")
             self._remembered_until_ms.clear()
+        elif command[0] in (Command.REWIND_TIME, Command.UNDO_REWIND):
+            rewound = self.log.state.rewound
+            self._shift = rewound or TimeShift(self._shift.since_ms, -self._shift.by_ms)
+            for times in self._hidden_until_ms, self._remembered_until_ms:
+                times.update({key: self._shift.of(time_ms) for key, time_ms in times.items()})
         elif command[0] == Command.SET_VISIBILITY and result.records:
             self.reached("visibility changed")
             self._hidden_until_ms[command[2][0][1]] = now_ms + command[3]

@@ -12,7 +12,7 @@ from node.strings.operations import Operation, Outcome, Value
 from node.strings.state import offsets_of
 from node.structures.ranges import normalize
 from plait.wire.errors import PlaitError
-from tests.sim.cluster.gateways.workload import Client, Workload, until
+from tests.sim.cluster.gateways.workload import Client, Workload, surely, until
 
 if TYPE_CHECKING:
     from tests.sim.cluster.gateways.world import GatewayWorld
@@ -92,23 +92,15 @@ class Strings(Workload):
             self.broken(f"{name} is {found!r:.60}, not one of {self._possible.get(name)!r:.100}")
 
     async def finish(self, client: Client) -> None:
-        async def surely(step) -> None:
-            while True:
-                with suppress(PlaitError):
-                    return await step()
-                await client.think()
-
-        await surely(lambda: self._count(client))
+        await surely(client, lambda: self._count(client))
         for name in sorted(self._possible):
-            await surely(lambda name=name: self._read(client, name))
+            await surely(client, lambda name=name: self._read(client, name))
         node = client.life.node
         if node.metadata.catalogue.keys.strings or node.metadata.catalogue.topic(STRINGS_TOPIC) is None:
             self.broken("the strings are still in the catalogue")
         await until(lambda: node.replicas.string_replica is not None)
         state = node.replicas.string_replica.state
-        # After a clock that was ahead has set the log time, nothing expires until the clocks reach it.
-        if all(fault.kind != "wall jump" for fault in client.life.world.plan.faults):
-            await until(lambda: not (state.index.earliest_ms or state.pinned))
+        await until(lambda: not (state.index.earliest_ms or state.pinned))
         kept = [(each.offset, each.size_bytes) for _, bucket in state.index.scan(0) for each in bucket.values()]
         kept += [(offset, size_bytes) for offset, (_, size_bytes) in state.pinned.items()]
         needed = normalize((offset, offset + offsets_of(size_bytes) - 1) for offset, size_bytes in kept)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -106,6 +106,14 @@ class Workload:
 async def outcome(promise: Promise[Any]) -> None:
     with suppress(PlaitError):
         await promise.wait()
+
+
+async def surely(client: Client, step: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a step until it does not fail."""
+    while True:
+        with suppress(PlaitError):
+            return await step()
+        await client.think()
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -17,10 +17,12 @@ from replication.machine.interface import Entry
 from tests.sim.cluster.box import Box
 from tests.sim.cluster.brokers.ending import Ending
 from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
-from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker
+from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
+from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.publishing import Fanout, Lanes
+from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan
@@ -31,6 +33,8 @@ WORKLOADS = {
     "length limits": LengthLimits,
     "visibility": Visibility,
     "strings": Strings,
+    "kafka groups": KafkaGroups,
+    "redis groups": RedisGroups,
 }
 
 
@@ -92,6 +96,7 @@ class _Checker(ReplicaChecker):
     def applied_entry(self, entry: Entry) -> bool:
         """Return False, so that the checkers of the SDK's workloads do not get the entry."""
         if super().applied_entry(entry) and isinstance(replica := LIFE.get().replicas.get(self.group), Partition):
+            check_time(LIFE.get(), replica.name, entry)
             self._load.logs[replica.topic.name].apply(entry)
         return False
 
