@@ -601,7 +601,7 @@ class Node:
             self._feature_upgrader.reconcile()
         elif isinstance(result.command, CreateTopic) and isinstance(result.value, Topic):
             self._exclusives.created(result.value.settings)
-        elif isinstance(result.command, ResizeTopic | DeleteTopic | ChangeClusterSettings):
+        elif isinstance(result.command, ResizeTopic | DeleteTopic | ChangeClusterSettings | ActivateFeatures):
             self._controller.reconcile()  # the balance, replica count or move limits may have changed
         elif (
             isinstance(result.command, CompleteReassignment) and not self.metadata.catalogue.assignments.unsettled

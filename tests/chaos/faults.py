@@ -15,6 +15,7 @@ import trio
 from plait.client.client import Client
 from tests.chaos.boxes import Box, BoxFailed
 from tests.chaos.fleet import Fleet
+from tests.chaos.membership_faults import remove_while_down, shrink_while_down
 from tests.chaos.wires import Names, both
 
 DOWN_S_MAX = 4.0
@@ -363,6 +364,8 @@ KINDS = (
     Kind("start with a wrong clock", start_with_wrong_clock, 2, alone=True),
     Kind("kill while one joins", join, 4, alone=True),
     Kind("kill while one leaves", leave, 3, alone=True),
+    Kind("remove while one is down", remove_while_down, 3, alone=True),
+    Kind("shrink while one is down", shrink_while_down, 3, alone=True),
     Kind("lost, and kill", lose, 2, alone=True),
     Kind("rolling restart", rolling_restart, 2, alone=True),
     Kind("kill in rolling restart", kill_in_rolling_restart, 3, alone=True),

@@ -81,7 +81,7 @@ MUTANTS = (
         "replicas stay where they are",
         (),
         "A node that comes gets replicas of new groups only, whatever the others have.",
-        (edit(rebalance.plan_reassignment, ("chosen = _best_swap(chosen, cluster)", "pass")),),
+        (edit(rebalance._best_placement, ("chosen = _best_swap(chosen, cluster)", "pass")),),
         Layer.FLEETS,
         ("join", "node dead", "drain", "activate", "other replicas"),
     ),
