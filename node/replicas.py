@@ -44,6 +44,7 @@ from node.partition.publish import Publish
 from node.records.delivery_options import OptionRun
 from node.rpc.base import post
 from node.strings.replica import StringReplica
+from node.structures.shared_event import set_and_share
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
 from replication.runtime.actor import Promise
@@ -63,8 +64,6 @@ class _LocalTopic:
     topic: Topic
     partitions: dict[int, Partition]
     """The local partitions, by partition number."""
-    replicas: dict[int, int]
-    """The local replica ids, by partition number."""
     ready: trio.Event
 
 
@@ -302,7 +301,7 @@ class Replicas:
             return
         local = self._topics.get(topic.topic_id)
         if local is None:
-            local = self._topics[topic.topic_id] = _LocalTopic(topic, {}, {}, trio.Event())
+            local = self._topics[topic.topic_id] = _LocalTopic(topic, {}, trio.Event())
         local.topic = topic
         for number, group_id in enumerate(topic.groups):
             await self._reconcile_partition(local, number, group_id)
@@ -313,7 +312,7 @@ class Replicas:
             if self._context.alone():  # election is immediate, so let requests wait instead of failing
                 self._context.tasks.spawn(f"{topic.name}/settle", self._wait_ready, local)
             else:
-                local.ready.set()
+                local.ready = set_and_share(local.ready)
         self._notify_change()
 
     @property
@@ -342,16 +341,15 @@ class Replicas:
         """Open, replace or close the local replica of one partition to match its assignment."""
         assignment = self._catalogue.assignment(group_id)
         replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
-        previous = local.replicas.get(number)
-        if previous is not None and (replica is None or replica.replica != previous):
+        previous = local.partitions.get(number)
+        if previous is not None and (replica is None or replica.replica != previous.group.replica):
             self._close_moved(local, number, group_id)
-        if assignment is None or replica is None or number in local.replicas:
+        if assignment is None or replica is None or number in local.partitions:
             return
         log = self._groups.log_of(group_id, replica.replica)
         topic = self._catalogue.topic_by_id(local.topic.topic_id)  # may have changed while opening
         assert topic is not None, "a group with an assignment must have a topic"
         partition = local.partitions[number] = Partition(self._context, topic, number, log)
-        local.replicas[number] = replica.replica
         self._by_group[group_id] = partition
         eager = assignment.preferred == self._groups.node_id
         members = initial_membership(assignment, replica)
@@ -397,7 +395,6 @@ class Replicas:
 
     def _close_moved(self, local: _LocalTopic, number: int, group_id: int) -> None:
         """Close a local replica that was moved to another node or replaced."""
-        del local.replicas[number]
         del self._by_group[group_id]
         self.closed_counters.add(local.partitions[number].traffic)
         local.partitions.pop(number).close(
@@ -411,7 +408,7 @@ class Replicas:
     async def _wait_ready(self, local: _LocalTopic) -> None:
         for partition in list(local.partitions.values()):
             await partition.settled.wait()
-        local.ready.set()
+        local.ready = set_and_share(local.ready)
 
     def _close(self, topic: Topic) -> None:
         """Close a deleted topic: fail its pending requests, then delete its data."""

@@ -38,6 +38,8 @@ DISCARD_REASONS = (
 class DiscardCounts:
     """One partition's counts of records discarded without an ack, by subscription and reason."""
 
+    __slots__ = ("_totals", "node_totals", "unreported")
+
     def __init__(self, snapshot: Mapping[str, Mapping[str, int]]) -> None:
         self._totals = {name: Counter(counts) for name, counts in snapshot.items()}
         self.node_totals: dict[int, tuple[int, int]] = {}

@@ -14,6 +14,7 @@ from collections.abc import Container
 from typing import Any, NamedTuple
 
 from node.delivery.record_state import REASONS, REJECTED, UNDELIVERED, RecordState
+from replication.runtime.empty_deque import EMPTY_DEQUE
 
 HISTORY_EVENTS_MAX = 1_000
 """Capacity of each of the two event buffers, per subscription and partition."""
@@ -110,8 +111,8 @@ class History:
         """The log time of the command being applied."""
         self._latest: list[Any] = [0, 0, -2, None, 0]  # the newest item of `_acked`, initially a placeholder
         # Items are [log time, first, last, prior state, log time at which merging stops].
-        self._acked: deque[list[Any]] = deque(maxlen=HISTORY_EVENTS_MAX)
-        self._others: deque[Event] = deque(maxlen=HISTORY_EVENTS_MAX)
+        self._acked: list[list[Any]] | deque[list[Any]] = []  # a list, which is smaller, until it is full
+        self._others: deque[Event] = EMPTY_DEQUE
         self._began_ms = 0  # when the newest event of `_others` began
 
     def ack(self, log_time_ms: int, first: int, last: int, state: RecordState) -> None:
@@ -121,6 +122,8 @@ class History:
             latest[0], latest[2] = log_time_ms, last
         elif state.deliveries == 1:
             self._latest = latest = [log_time_ms, first, last, state, log_time_ms + MERGE_MS]
+            if isinstance(self._acked, list) and len(self._acked) == HISTORY_EVENTS_MAX:
+                self._acked = deque(self._acked, HISTORY_EVENTS_MAX)
             self._acked.append(latest)
         else:
             self.record(ACKED, first, last, state)
@@ -142,6 +145,8 @@ class History:
                 others[-1] = Event(self.now_ms, kind, low, last, state, until_ms, queue)
                 return
         self._began_ms = self.now_ms
+        if others is EMPTY_DEQUE:
+            others = self._others = deque(maxlen=HISTORY_EVENTS_MAX)
         others.append(Event(self.now_ms, kind, first, last, state, until_ms, queue))
 
     def events_of(self, offset: int, now_ms: int) -> list[Event]:

@@ -79,11 +79,11 @@ class InflightWindow:
         self.end = start_offset
         self.filtered_until = HIGHEST_OFFSET
         """The first offset not yet checked against the subscription's filter. Leasing stops here."""
-        self.lost_several: set[str] = set()
+        self.lost_several: dict[str, None] = {}  # smaller than a set while it is empty
         """Consumers that lost one of several leased records and still hold others. The last record they lose must
         not be blamed as if it had been held alone. Replicated in the partition's snapshot.
         """
-        self.cancelled: set[str] = set()
+        self.cancelled: dict[str, None] = {}
         """Consumers that were cancelled and still hold records. Replicated in the partition's snapshot."""
         self.attributes = AttributeIndex()
         self.states: RunMap[RecordState] = RunMap()
@@ -421,9 +421,9 @@ class InflightWindow:
         if state.kind == LEASED:
             self.leases.settle(state.lease_id, last - first + 1)
             if self.lost_several and not self.leases.records(state.consumer):
-                self.lost_several.discard(state.consumer)
+                self.lost_several.pop(state.consumer, None)
             if self.cancelled and not self.leases.records(state.consumer):
-                self.cancelled.discard(state.consumer)
+                self.cancelled.pop(state.consumer, None)
             if self.attributes.records and not is_sqs_owner(state.consumer):
                 self._unlock_groups(first, last)
         elif state.kind == RETURNED:
@@ -526,8 +526,8 @@ class InflightWindow:
         self.attributes, self.end = attributes, end
         self.states.fill(runs)
         run_steps(self.rebuild_indexes())
-        self.lost_several.intersection_update(self.leases.consumers())
-        self.cancelled.intersection_update(self.leases.consumers())
+        self.lost_several = dict.fromkeys(filter(self.leases.records, self.lost_several))
+        self.cancelled = dict.fromkeys(filter(self.leases.records, self.cancelled))
 
     def reset(self, offset: int) -> None:
         """Empty the window and move its end to `offset`."""

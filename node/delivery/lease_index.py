@@ -37,7 +37,7 @@ class LeaseIndex:
         self.by_id: dict[int, Lease] = {}  # ascending, which is log order, except for late leases
         self._is_ordered = True
         self._by_consumer: dict[str, dict[int, None]] = {}  # ascending
-        self._connected: set[str] = set()
+        self._connected: dict[str, None] = {}
         self._records: dict[str, int] = {}  # by consumer, > 0
 
     def add(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
@@ -49,7 +49,7 @@ class LeaseIndex:
         else:
             self._by_consumer[consumer], self._records[consumer] = {lease_id: None}, records
             if not is_anonymous(consumer):
-                self._connected.add(consumer)
+                self._connected[consumer] = None
 
     def settle(self, lease_id: int, records: int) -> None:
         """Subtract settled records from a lease, and remove the lease once it is empty."""
@@ -64,7 +64,10 @@ class LeaseIndex:
             if not leases:
                 del self._by_consumer[consumer]
                 del self._records[consumer]
-                self._connected.discard(consumer)
+                self._connected.pop(consumer, None)
+                if not self.by_id:  # an emptied dict keeps its table
+                    for table in (self.by_id, self._by_consumer, self._records, self._connected):
+                        table.clear()
 
     def lease_ids(self, consumer: str, limit: int | None = None) -> list[int]:
         """Return a consumer's lease ids in ascending order, up to `limit` of them."""

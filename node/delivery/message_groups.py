@@ -28,7 +28,7 @@ class MessageGroups:
         self._waiting: dict[
             str, list[int] | deque[int]
         ] = {}  # ascending offsets; never empty, and the head is unsettled
-        self._done: set[int] = set()  # offsets that were purged or expired before reaching the head
+        self._done: dict[int, None] = {}  # offsets that were purged or expired before reaching the head
         self._leased: dict[str, set[int]] = {}  # no set is empty
 
     def __len__(self) -> int:
@@ -71,10 +71,10 @@ class MessageGroups:
         """Mark a group's records as settled. Return the offset of the record that this unblocks, if any."""
         waiting = self._waiting[group]
         if waiting[0] < first:
-            self._done.update(range(first, last + 1))
+            self._done.update(dict.fromkeys(range(first, last + 1)))
             return None
         while waiting and (waiting[0] <= last or waiting[0] in self._done):
-            self._done.discard(waiting[0])
+            self._done.pop(waiting[0], None)
             del waiting[0]
         if not waiting:
             del self._waiting[group]

@@ -400,7 +400,7 @@ class SharedSubscription:
                     self.return_(log_time_ms, [(lease_id, first, last)], count_delivery=False)
                     spent += cost
             if loss.blame == Blame.CANCELLED and spent < budget and self.leased_by(consumer):
-                window.cancelled.add(consumer)
+                window.cancelled[consumer] = None
             return spent
         for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
@@ -545,7 +545,7 @@ class SharedSubscription:
             self.requeue(first, last, state, log_time_ms)
             return
         if self.leased_by(state.consumer) > 1:
-            window.lost_several.add(state.consumer)
+            window.lost_several[state.consumer] = None
         alone = state.consumer not in window.lost_several and (loss.blame == Blame.SOLE or state.suspicion > 0)
         suspected = loss.blame != Blame.NONE
         count_delivery = suspected and (alone or state.suspicion >= SUSPICION_MAX)

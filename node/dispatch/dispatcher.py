@@ -23,6 +23,7 @@ from node.dispatch.soft_leases import SoftLeases
 from node.records.cache import RecordCache
 from node.structures.ranges import Range
 from plait.wire.errors import NotFound, PlaitError
+from replication.runtime.empty_deque import EMPTY_DEQUE
 from replication.runtime.environment import Tasks
 
 _logger = structlog.get_logger("plait.partition")
@@ -86,6 +87,10 @@ class _PendingDelivery:
     deliveries: int
 
 
+def _ignore(*_: object) -> None:
+    pass
+
+
 class Dispatcher:
     """Tracks one partition's consumers and distributes records among them."""
 
@@ -95,10 +100,10 @@ class Dispatcher:
         self._tasks = tasks
         self._pools: dict[str, _ConsumerPool] = {}
         # Waiting for a read from disk; bounded by the consumers' credit.
-        self._pending: deque[_PendingDelivery] = deque()
+        self._pending: deque[_PendingDelivery] = EMPTY_DEQUE
         self._held_back: dict[str, list[_PendingDelivery]] = {}  # for paused consumers, by id; no list is empty
         self._reading = False
-        self.on_undecodable: Callable[[str, LeaseItem], None] = lambda subscription, item: None
+        self.on_undecodable: Callable[[str, LeaseItem], None] = _ignore
         """Called with leased records of a topic subscription that cannot be decoded and must be dropped."""
         self.soft = SoftLeases(self.deliver_lease)
         self.on_caught_up: Callable[[], object] = lambda: None
@@ -165,6 +170,10 @@ class Dispatcher:
         if pool is not None and pool.consumers.get(consumer.consumer_id) is consumer:
             del pool.consumers[consumer.consumer_id]
             self._held_back.pop(consumer.consumer_id, None)
+            if not (self._pending or self._held_back or self):
+                self._pending = EMPTY_DEQUE
+                pool.consumers.clear()  # an emptied dict keeps its table
+                self._in_flight = self._in_flight or {}
 
     def _note_timeout(self, consumer_id: str) -> None:
         if (consumer := self.find(consumer_id)) is not None:
@@ -276,6 +285,8 @@ class Dispatcher:
 
     def deliver_lease(self, name: str, subscription: str, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
         """Send leased records to consumer `name`. Each run is (first offset, last offset, delivery count)."""
+        if self._pending is EMPTY_DEQUE:
+            self._pending = deque()
         for first, last, deliveries in runs:
             self._pending.append(_PendingDelivery(name, subscription, lease_id, first, last, deliveries))
             if deliveries > 1:
@@ -300,7 +311,7 @@ class Dispatcher:
         pools, self._pools = self._pools, {}
         self.soft.clear()
         self._in_flight.clear()
-        self._pending.clear()
+        self._pending = EMPTY_DEQUE
         self._held_back.clear()
         self._source.clear()
         for pool in pools.values():

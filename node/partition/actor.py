@@ -8,19 +8,18 @@ which processes every message in the mailbox.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import trio
 
 from cluster.admission.limit_log import LimitLog
-from cluster.admission.limits import MEMORY_TIGHT_PERCENT
+from cluster.admission.limits import Storage
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, stamps_append_time
 from node.clock.cluster_clock import STEP_MS
-from node.delivery.inflight_window import WINDOW_LIMIT
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
 from node.groups.disk_alarms import quorum_disk_pressure
@@ -49,6 +48,7 @@ from node.records.cache import RecordCache
 from node.records.entries import KIND_COMMANDS
 from node.state.machine import PartitionState
 from node.structures.incremental_free import free_all, free_chunk
+from node.structures.shared_event import set_and_share
 from plait.wire.errors import InternalError, NotLeader, PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Range, RestoreCallback, Role, RoleChange, Steps
@@ -68,6 +68,7 @@ class Partition(Actor):
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
         self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
         self._context = context = context.for_partition(self)
+        self._log = log
         self.leader: PartitionLeader | None = None
         self._is_follower = False
         """Whether this replica is a Raft follower, and so may serve follower reads."""
@@ -80,58 +81,89 @@ class Partition(Actor):
             context.pressure,
             context.clock.monotonic_ns(),
             topic.groups[number],
-            lambda: quorum_disk_pressure(self.group, context.pressure),
+            self._quorum_disk_pressure,
         )
         settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
         self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
         self.publishes.on_refused = self.limits.refused
-        self.publishes.has_spare_memory = lambda: context.pressure.memory_percent <= MEMORY_TIGHT_PERCENT
+        self.publishes.has_spare_memory = context.has_spare_memory
         self.publishes.features = context.features
         self.publishes.cluster_is_restoring = context.is_restoring
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
-        self.stream = StreamReader(self, log, context.tasks)
-        self.group_reads = StreamGroupReads(
-            self.state,
-            self.stream,
-            self.post_or_reject,
-            lambda: self.log_time_ms(context.clock.monotonic_ns()),
-            context,
-            self.limits,
-        )
-        self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
+        self._read_gate: FollowerReadGate | None = None
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
-        self.dispatcher.on_caught_up = lambda: self.post(Poll(), always=True)
+        self.dispatcher.on_caught_up = self._poll
         self.dispatcher.allows_large_windows = context.allows_large_windows
-        self.dispatcher.on_window_full = lambda: context.pressure.limits_reached.update([WINDOW_LIMIT])
-        self.browser = Browser(
-            self.name,
-            self.state,
-            log,
-            context.tasks,
-            lambda: self.log_time_ms(context.clock.monotonic_ns()),
-            lambda subscription: context.dead_letter_of(self.topic, subscription),
-            lambda subscription: self.subscription_sync.filter_of(subscription),
-        )
+        self.dispatcher.on_window_full = context.count_full_window
         self.policy = DeliveryPolicy(topic.settings, context.clock)
         self._settings_barrier = SettingsBarrier(context, self.state)
         self.lifecycle = QueueLifecycle(topic, number, self.state, context, self.schedule_turn)
-        post = partial(self.post, always=True)
-        self.movers = Movers(
-            context, topic, number, self.state, log, self._dead_lettered, post, self.publishes.traffic
-        )
-        self.subscription_sync = SubscriptionSync(
-            context, topic, number, self.state, log, self.dispatcher, self.publishes.traffic, self.post_or_reject
-        )
-        self.cleaner = LogCleaner(self.name, self.state, log, context, self.limits, post, self.schedule_turn)
-        self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+        post = self._post_always
+        self.movers = Movers(context, topic, number, self.state, log, post, self.publishes.traffic)
+        self.cleaner: LogCleaner | None = None  # only a topic is compacted
+        if not self.state.is_queue:
+            self.cleaner = LogCleaner(self.name, self.state, log, context, self.limits, post, self.schedule_turn)
+            self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(context, self.state, log)
-        self.exporter = Exporter(self, context, log)
-        self.importer = Importer(self, context)
+        self._exporter: Exporter | None = None
         self.tasks = context.tasks
-        self.publishes.length.credit = lambda: self.policy.amqp_credit(self.dispatcher)
+        self.publishes.length.credit = self._amqp_credit
         self.publishes.may_drop_from = context.dead_letters_may_be_dropped
         self.update_limits()
+
+    # Most partitions never need these helpers, and a node can have 100,000 partitions.
+
+    @cached_property
+    def stream(self) -> StreamReader:
+        return StreamReader(self, self._log, self.tasks)
+
+    @cached_property
+    def group_reads(self) -> StreamGroupReads:
+        return StreamGroupReads(
+            self.state, self.stream, self.post_or_reject, self._log_now_ms, self._context, self.limits
+        )
+
+    @cached_property
+    def browser(self) -> Browser:
+        return Browser(
+            self.name,
+            self.state,
+            self._log,
+            self.tasks,
+            self._log_now_ms,
+            lambda subscription: self._context.dead_letter_of(self.topic, subscription),
+            lambda subscription: self.subscription_sync.filter_of(subscription),
+        )
+
+    @property
+    def exporter(self) -> Exporter:
+        if self._exporter is None:
+            self._exporter = Exporter(self, self._context, self._log)
+        return self._exporter
+
+    @cached_property
+    def importer(self) -> Importer:
+        return Importer(self, self._context)
+
+    @cached_property
+    def subscription_sync(self) -> SubscriptionSync:
+        return SubscriptionSync(
+            self._context,
+            self.topic,
+            self.number,
+            self.state,
+            self._log,
+            self.dispatcher,
+            self.publishes.traffic,
+            self.post_or_reject,
+        )
+
+    def _quorum_disk_pressure(self) -> Storage:
+        return quorum_disk_pressure(self.group, self._context.pressure)
+
+    def _amqp_credit(self) -> int:
+        return self.policy.amqp_credit(self.dispatcher)
 
     def driven_by(self, group: Group) -> None:
         self.group = group
@@ -143,7 +175,8 @@ class Partition(Actor):
         if isinstance(topic.settings, QueueSettings):
             self.publishes.settings = topic.settings
         self.movers.apply_settings(topic.settings)
-        self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+        if self.cleaner is not None:
+            self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.update_limits()
         self.post(SettingsChanged(), always=True)
@@ -155,7 +188,7 @@ class Partition(Actor):
         if limits != self.admission.limits:
             self.admission.set_limits(limits, self._context.clock.monotonic_ns())
             if self.admission.waiting:
-                self.post(Poll(), always=True)
+                self._poll()
 
     # Requests
 
@@ -243,15 +276,18 @@ class Partition(Actor):
             return messages
         others = []
         for message in messages:
-            if (
-                isinstance(message, Fetch)
-                and message.nearest
-                and self._read_gate.is_open(self.publishes.needs_keys)
-            ):
+            if isinstance(message, Fetch) and message.nearest and self._allows_follower_reads():
                 self.fetches.fetch(message, now_ns)
             else:
                 others.append(message)
         return others
+
+    def _allows_follower_reads(self) -> bool:
+        if self._read_gate is None:
+            self._read_gate = FollowerReadGate(
+                self.state, partial(self._context.leader_end_offset, self.group.group)
+            )
+        return self._read_gate.is_open(self.publishes.needs_keys)
 
     @property
     def traffic(self) -> TrafficCounters:
@@ -264,12 +300,6 @@ class Partition(Actor):
         self._context.discard_log.report(
             self.topic.name, self.state.discards, self.traffic, leader=self.leader is not None
         )
-
-    def _dead_lettered(self, moved: Range) -> Promise[None]:
-        self.publishes.traffic.dead_lettered_records += moved[1] - moved[0] + 1
-        message = DeadLettered(moved)
-        self.post(message, always=True)
-        return message.promise
 
     # StateMachine interface
 
@@ -320,13 +350,15 @@ class Partition(Actor):
         free_chunk(garbage)  # usually frees everything at once
         if garbage:
             self._context.tasks.spawn(f"{self.name}/discard", free_all, garbage, self._context.clock)
-        self._read_gate.reset()
+        if self._read_gate is not None:
+            self._read_gate.reset()
         self.dispatcher.clear_cache()  # cached batches may not match the restored state
         self.fetches.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
         self.retention.release_pending = True
 
     def live_entries(self) -> Sequence[Range]:
-        return self.exporter.with_pinned(self.state.live_entries())
+        live = self.state.live_entries()
+        return live if self._exporter is None else self._exporter.with_pinned(live)
 
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""
@@ -346,7 +378,7 @@ class Partition(Actor):
             self.fetches.fail(self.refusal())
         self._context.on_leadership(self.group, self.leader is not None)
         if change.ready or change.role is Role.FENCED:
-            self.settled.set()
+            self.settled = set_and_share(self.settled)
 
     def _not_serving_error(self, change: RoleChange) -> PlaitError:
         if change.role is not Role.FENCED:
@@ -377,6 +409,9 @@ class Partition(Actor):
     def log_time_ms(self, now_ns: int) -> int:
         return self.log_clock.log_time_ms(now_ns, self._context.clock.wall_ms(), self.state.log_time_ms)
 
+    def _log_now_ms(self) -> int:
+        return self.log_time_ms(self._context.clock.monotonic_ns())
+
     def wall_ms(self) -> int:
         return self._context.clock.wall_ms()
 
@@ -384,6 +419,12 @@ class Partition(Actor):
         """Make sure that `handle` runs soon, even if no request arrives."""
         if not self._scheduled:
             self.post(Poll())
+
+    def _poll(self) -> None:
+        self.post(Poll(), always=True)
+
+    def _post_always(self, message: Submit | DeadLettered) -> None:
+        self.post(message, always=True)
 
     def advance_alarm(self, deadlines_ns: Sequence[int | None], not_before_ns: int = 0) -> None:
         """Set the partition's timer to the earliest deadline, unless it is already set to fire sooner."""

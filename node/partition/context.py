@@ -9,12 +9,13 @@ from typing import Any, Protocol
 
 import trio
 
-from cluster.admission.limits import NodePressure
+from cluster.admission.limits import MEMORY_TIGHT_PERCENT, NodePressure
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.features import FEATURES, PARITY_FEATURE
 from node.clock.cluster_clock import ClockStatus
+from node.delivery.inflight_window import WINDOW_LIMIT
 from node.groups.leader_hints import LeaderHints
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import SendBatch
@@ -111,6 +112,12 @@ class PartitionContext:
         own = copy(self)
         own.tasks = ActorTasks(partition, self.tasks)
         return own
+
+    def has_spare_memory(self) -> bool:
+        return self.pressure.memory_percent <= MEMORY_TIGHT_PERCENT
+
+    def count_full_window(self) -> None:
+        self.pressure.limits_reached.update([WINDOW_LIMIT])
 
     def allows_large_windows(self) -> bool:
         """Return whether subscriptions may have LARGE_WINDOW_MAX messages in flight."""

@@ -25,6 +25,8 @@ from replication.runtime.environment import Clock
 class DeliveryPolicy:
     """The delivery settings and rate limiter of one partition."""
 
+    __slots__ = ("_bucket", "_clock", "_is_quorum", "_offered_next", "next_ns", "paused", "single", "soft")
+
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._clock = clock
         self.paused = False

@@ -94,6 +94,8 @@ class Locate:
 
 
 class FetchHandler:
+    __slots__ = ("_log", "_name", "_number", "_state", "_tasks", "_waiting", "watchers")
+
     def __init__(self, name: str, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
         self._name = name
         self._state = state

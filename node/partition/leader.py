@@ -11,6 +11,7 @@ from cluster.admission.partition import PartitionAdmission
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, FIRST_FEATURE, check_features
+from cluster.model.topic_settings import Settings
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import Waiter, ignore_result
@@ -69,10 +70,11 @@ class LeaderReplica(Protocol):
     policy: DeliveryPolicy
     lifecycle: QueueLifecycle
     movers: Movers
-    subscription_sync: SubscriptionSync
-    cleaner: LogCleaner
+    cleaner: LogCleaner | None
     retention: Retention
 
+    @property
+    def subscription_sync(self) -> SubscriptionSync: ...
     def log_time_ms(self, now_ns: int) -> int: ...
     def read_index(self) -> Promise[int]: ...
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None: ...
@@ -103,15 +105,27 @@ class PartitionLeader:
             state,
             dispatcher,
             self.proposals,
-            lambda: len(replica.topic.groups),
+            self._partition_count,
             self._request_housekeeping,
             self._publishes.awaits_eviction,
         )
-        self._queue_retention = QueueRetention(state, self.proposals, lambda: replica.topic.settings)
+        self._queue_retention = QueueRetention(state, self.proposals, self._settings)
         self._orphans = OrphanedLeases(state, context.is_up, context.has_exited)
-        self._receives = ReceiveHandler(
-            state, dispatcher, replica.policy, replica.lifecycle, self.proposals, replica.schedule_turn
-        )
+        self._receives: ReceiveHandler | None = None  # created by the first pull receive
+
+    def _partition_count(self) -> int:
+        return len(self._replica.topic.groups)
+
+    def _settings(self) -> Settings:
+        return self._replica.topic.settings
+
+    def _receive_handler(self) -> ReceiveHandler:
+        if self._receives is None:
+            schedule_turn = self._replica.schedule_turn
+            self._receives = ReceiveHandler(
+                self._state, self._dispatcher, self._policy, self._lifecycle, self.proposals, schedule_turn
+            )
+        return self._receives
 
     def start(self, now_ns: int) -> None:
         """Reset the replica's leader-side state, start its background tasks and queue the first commands."""
@@ -124,9 +138,7 @@ class PartitionLeader:
         self._lifecycle.poll()
         self._expiry.release_dead_nodes()
         self._orphans.check(self._publishes.log_time_ms)
-        replica.movers.set_term(self._term)
-        replica.subscription_sync.set_term(self._term)
-        replica.cleaner.set_term(self._term)
+        self._set_task_term(self._term)
         replica.schedule_turn()
 
     def stop(self, error: PlaitError, now_ns: int) -> None:
@@ -137,18 +149,26 @@ class PartitionLeader:
         self._fetches.fail(error)
         self._dispatcher.fail(error)
         self._lifecycle.set_term(0, 0, alone=True)
-        self._replica.movers.set_term(0)
-        self._replica.subscription_sync.set_term(0)
-        self._replica.cleaner.set_term(0)
+        self._set_task_term(0)
+
+    def _set_task_term(self, term: int) -> None:
+        replica = self._replica
+        replica.movers.set_term(term)
+        if not self._state.is_queue:
+            replica.subscription_sync.set_term(term)
+        if replica.cleaner is not None:
+            replica.cleaner.set_term(term)
 
     def handle(self, messages: list[Any], now_ns: int) -> None:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
         self._publishes.log_time_ms = self._replica.log_time_ms(now_ns)
         for message in messages:
             self._handle_message(message, now_ns)
-        self._receives.offer_credit()
+        if (receives := self._receives) is not None:
+            receives.offer_credit()
         has_more = self._grant()
-        self._receives.respond(self._publishes.log_time_ms)
+        if receives is not None:
+            receives.respond(self._publishes.log_time_ms)
         if self.proposals.flush(self._replica.group) and has_more:
             self._replica.schedule_turn()
         self.set_alarm(now_ns)
@@ -187,11 +207,11 @@ class PartitionLeader:
             case Attach():
                 self._attach(message)
             case Receive():
-                self._receives.receive(message, self._publishes.log_time_ms)
+                self._receive_handler().receive(message, self._publishes.log_time_ms)
                 if self._state.topic_subscriptions:
                     self._replica.subscription_sync.poll()
             case CancelReceive():
-                self._receives.cancel(message)
+                self._receive_handler().cancel(message)
             case Detach():
                 self._detach(message.consumers)
             case ConsumersGone():
@@ -359,7 +379,8 @@ class PartitionLeader:
         self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms if may_age else 0))
         if may_age:
             self._queue_retention.check(log_time_ms)
-            self._replica.cleaner.poll(log_time_ms)
+            if self._replica.cleaner is not None:
+                self._replica.cleaner.poll(log_time_ms)
 
     def _grace_until_ns(self) -> int:
         """Return when deletion by age resumes, if the oldest record is from before a jump of the clock, or 0."""
@@ -389,7 +410,7 @@ class PartitionLeader:
             self._lifecycle.next_ms(),
             self._dispatcher.soft.due_ms,
             self._dispatcher.retry_ms,
-            self._receives.next_ms,
+            self._receives.next_ms if self._receives is not None else None,
             self._orphans.next_ms,
             *self._expiry.deadlines_ms(),
         ):
@@ -401,7 +422,7 @@ class PartitionLeader:
         """Return when log space reclamation, a retention check or compaction is next due, or None."""
         if self._retention.release_pending:
             return self._retention.next_release_ns
-        if self._state.is_queue:
+        if self._replica.cleaner is None:  # a queue has neither
             return None
         trim_ns = self._aging_ns(self._retention.due_ms(self._replica.topic.settings))
         due_ns = None if trim_ns is None else max(self._retention.next_trim_ns, trim_ns)

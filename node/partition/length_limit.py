@@ -111,6 +111,8 @@ def admission_limits(limits: PartitionLimits, length: LengthLimit | None) -> Par
 class LengthLimiter:
     """Counts a queue partition's ready messages for its leader, and enforces its length limit."""
 
+    __slots__ = ("_drops", "_proposed", "_state", "credit", "limit")
+
     def __init__(self, state: PartitionState) -> None:
         self._state = state
         self.limit: LengthLimit | None = None

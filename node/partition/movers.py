@@ -11,7 +11,7 @@ from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import DeadLetterMover
 from node.partition.exchange_mover import ExchangeMover
-from node.partition.mailbox import Submit
+from node.partition.mailbox import DeadLettered, Submit
 from node.partition.redrive_mover import RedriveMover
 from node.records.cache import RecordCache
 from node.records.entries import Command
@@ -32,52 +32,48 @@ class Movers:
         number: int,
         state: PartitionState,
         log: GroupLog,
-        dead_lettered: Callable[[Range], Promise[None]],
-        post: Callable[[Submit], None],
+        post: Callable[[Submit | DeadLettered], None],
         traffic: TrafficCounters,
     ) -> None:
-        """`dead_lettered` records that offsets reached the dead-letter queue. `post` submits a command."""
-        self.redrive: RedriveMover | None = None
+        """`post` sends a message to the partition. Each mover is created when it is first needed."""
+        self._redrive: RedriveMover | None = None
         self._dead_letters: DeadLetterMover | None = None
         self._exchange: ExchangeMover | None = None
+        self._context = context
+        self._origin = DeadLetterSource(topic.name, topic.groups[number])
         self._state = state
+        self._log = log
         self._term = 0
         self._post = post
-        if topic.kind != "queue":
-            return
-        origin = DeadLetterSource(topic.name, topic.groups[number])
-        self.redrive = RedriveMover(origin, state, log, context, self._submit)
-        self._make_dead_letters: Callable[[str], DeadLetterMover] = lambda target: DeadLetterMover(
-            origin,
-            target,
-            state,
-            RecordCache(log, context.tasks),
-            context.tasks,
-            context.clock,
-            context.send_dead_letters,
-            dead_lettered,
-            lambda gone: self._submit([Command.DROP_DEAD_LETTER_CYCLE, QUEUE_SUBSCRIPTION, *gone]),
-        )
-        self._make_exchange: Callable[[], ExchangeMover] = lambda: ExchangeMover(
-            origin, state, RecordCache(log, context.tasks), context, self._submit, traffic
-        )
+        self._traffic = traffic
         self.apply_settings(topic.settings)
 
     def apply_settings(self, settings: Settings) -> None:
         """Update the dead-letter target, creating the mover when one is first configured."""
-        target = settings.dead_letter
+        target, context = settings.dead_letter, self._context
         if self._dead_letters is not None:
             self._dead_letters.target = target or ""
-        elif target is not None and self.redrive is not None:
-            self._dead_letters = self._make_dead_letters(target)
+        elif target is not None and self._state.is_queue:
+            self._dead_letters = DeadLetterMover(
+                self._origin,
+                target,
+                self._state,
+                RecordCache(self._log, context.tasks),
+                context.tasks,
+                context.clock,
+                context.send_dead_letters,
+                self._dead_lettered,
+                self._drop_cycle,
+            )
             self._dead_letters.set_term(self._term)
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
-        for mover in (self._dead_letters, self.redrive, self._exchange):
+        for mover in (self._dead_letters, self._redrive, self._exchange):
             if mover is not None:
                 mover.set_term(term)
+        self._poll_redrive()
         self._poll_exchange()
 
     @property
@@ -88,9 +84,20 @@ class Movers:
     def poll(self) -> None:
         if self._dead_letters is not None:
             self._dead_letters.poll()
-        if self.redrive is not None:
-            self.redrive.poll()
+        self._poll_redrive()
         self._poll_exchange()
+
+    def redrive_status(self) -> dict[str, Any]:
+        """Return the latest redrive's progress and any blocking `problem`, or an empty dict if there was none."""
+        redrive, problem = self._state.redrive, self._redrive.problem if self._redrive is not None else ""
+        return {**redrive.status(), "problem": problem} if redrive.number else {}
+
+    def _poll_redrive(self) -> None:
+        if self._redrive is not None:
+            self._redrive.poll()
+        elif self._term and self._state.redrive.number:
+            self._redrive = RedriveMover(self._origin, self._state, self._log, self._context, self._submit)
+            self._redrive.set_term(self._term)
 
     def _poll_exchange(self) -> None:
         """Follow the replicated state, not the settings: routed batches are sent even after those change."""
@@ -100,8 +107,20 @@ class Movers:
         if self._exchange is not None:
             self._exchange.poll()
         elif self._term and (outbox.target.queue == VIA_EXCHANGE or outbox.routed.pending):
-            self._exchange = self._make_exchange()
+            source = RecordCache(self._log, self._context.tasks)
+            self._exchange = ExchangeMover(
+                self._origin, self._state, source, self._context, self._submit, self._traffic
+            )
             self._exchange.set_term(self._term)
+
+    def _dead_lettered(self, moved: Range) -> Promise[None]:
+        self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
+        message = DeadLettered(moved)
+        self._post(message)
+        return message.promise
+
+    def _drop_cycle(self, gone: Range) -> Promise[Any]:
+        return self._submit([Command.DROP_DEAD_LETTER_CYCLE, QUEUE_SUBSCRIPTION, *gone])
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

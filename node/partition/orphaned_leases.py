@@ -35,6 +35,8 @@ def owners_without_deadline(state: PartitionState) -> list[str]:
 class OrphanedLeases:
     """Tracks the unreachable nodes that hold leases of one partition, during one term."""
 
+    __slots__ = ("_has_exited", "_is_up", "_since_ms", "_state", "next_ms")
+
     def __init__(
         self, state: PartitionState, is_up: Callable[[int], bool], has_exited: Callable[[int], bool]
     ) -> None:

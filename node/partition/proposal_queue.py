@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable
 from functools import partial
 from itertools import chain
@@ -45,7 +44,7 @@ class ProposalQueue:
         self._import_end = state.imported.end  # the base offsets of entries must never decrease
         self.commands: list[QueuedCommand] = []
         """Commands for the next `flush`."""
-        self.in_flight: deque[tuple[int, list[Waiter]]] = deque()
+        self.in_flight: list[tuple[int, list[Waiter]]] = []
         """The log index of each proposed entry, in order, with one waiter per batch or command in the entry."""
 
     def __len__(self) -> int:
@@ -106,7 +105,7 @@ class ProposalQueue:
         if not self.in_flight or self.in_flight[0][0] != entry.index or entry.term != self._term:
             return ()
         self._soft.entry = entry.index
-        return zip(self.in_flight.popleft()[1], results, strict=True)
+        return zip(self.in_flight.pop(0)[1], results, strict=True)
 
     def notify(self, results: Iterable[tuple[Waiter, Any]]) -> None:
         """Call each waiter with its result. A waiter that raises affects neither the replica nor other waiters."""
@@ -120,7 +119,7 @@ class ProposalQueue:
         """Fail queued commands with `error`, and proposed entries, which may still commit, with OutcomeUnknown."""
         commands, self.commands = self.commands, []
         self.notify((waiter, error) for _, waiter in commands)
-        in_flight, self.in_flight = self.in_flight, deque()
+        in_flight, self.in_flight = self.in_flight, []
         unknown = OutcomeUnknown(
             f"{self._name} lost its leadership while the request was in flight, so the request may or may not "
             "have been applied; an idempotent producer can retry safely"

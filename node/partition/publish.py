@@ -5,7 +5,6 @@ The state here covers publishes that are not committed yet. It is not replicated
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -173,7 +172,7 @@ class PublishHandler:
         self.may_drop_from: Callable[[int], bool] = lambda group: False
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
         self.proposed_next = state.next_offset  # the offset after the last proposed record
-        self._unleasable: deque[int] = deque()  # by batch, the first offset that cannot be leased until applied
+        self._unleasable: list[int] = []  # by batch, the first offset that cannot be leased until applied
         self._newest_expiry_ms = 0  # the earliest in the last batch, if the queue has a length limit
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.stream_ids = IdAssigner(state)
@@ -601,7 +600,7 @@ class PublishHandler:
         """Allow leasing a batch that had to commit first, because it is transactional or has delivery options."""
         if publish.options or publish.header.is_transactional:
             while self._unleasable and self._unleasable[0] < self._state.next_offset:
-                self._unleasable.popleft()
+                self._unleasable.pop(0)
 
     def _reject(self, publish: Publish, error: PlaitError) -> None:
         """Reject a publish and the retries that are waiting for it."""
@@ -616,6 +615,10 @@ class PublishHandler:
             del self._in_flight[key]
         if self._by_forward_id.get(publish.origin) is publish:
             del self._by_forward_id[publish.origin]
+        if not self._in_flight and not self._by_forward_id:  # an emptied dict keeps its table
+            self._in_flight.clear()
+            self._by_forward_id.clear()
+            self._producers.drop_applied()
 
 
 def behind_refused_error() -> Overloaded:

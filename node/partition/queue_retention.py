@@ -24,6 +24,8 @@ CHECK_INTERVAL_MS = 1_000
 class QueueRetention:
     """Proposes one purge step at a time, for one Raft term."""
 
+    __slots__ = ("_is_purging", "_not_before_ms", "_proposals", "_settings", "_state")
+
     def __init__(self, state: PartitionState, proposals: ProposalQueue, settings: Callable[[], Settings]) -> None:
         self._state = state
         self._proposals = proposals

@@ -104,11 +104,6 @@ class RedriveMover:
                 f"{self._origin.queue}/redrive", self._run, RecordCache(self._log, self._context.tasks)
             )
 
-    def status(self) -> dict[str, Any]:
-        """Return the latest redrive's progress and any blocking `problem`, or an empty dict if there was none."""
-        redrive = self._state.redrive
-        return {**redrive.status(), "problem": self.problem} if redrive.number else {}
-
     async def _run(self, source: RecordCache) -> None:
         clock = self._context.clock
         try:

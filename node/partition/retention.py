@@ -39,6 +39,17 @@ TRIMS_MAX = 1_000
 class Retention:
     """Schedules retention. The leader advances the start offset, and every replica reclaims its own disk space."""
 
+    __slots__ = (
+        "_context",
+        "_log",
+        "_rules",
+        "_settings",
+        "_state",
+        "next_release_ns",
+        "next_trim_ns",
+        "release_pending",
+    )
+
     def __init__(self, context: PartitionContext, state: PartitionState, log: GroupLog) -> None:
         self._context = context
         self._state = state

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -43,9 +42,11 @@ class AppendRequest:
 class IdAssigner:
     """Tracks the IDs that one term has proposed. `end` is always the offset after the last proposed record."""
 
+    __slots__ = ("_proposed", "_state", "proposed_id")
+
     def __init__(self, state: PartitionState) -> None:
         self._state = state
-        self._proposed: deque[tuple[int, Stamp]] = deque()  # with each batch's end offset
+        self._proposed: list[tuple[int, Stamp]] = []  # with each batch's end offset
         self.proposed_id: tuple[int, int] | None = None
         """(end, ID) of a STREAM_SET_ID command in flight."""
 
@@ -62,7 +63,7 @@ class IdAssigner:
         """Return the last ID, counting proposals. For implicit IDs in flight, it is an upper bound."""
         proposed, state = self._proposed, self._state
         while proposed and proposed[0][0] <= state.next_offset:
-            proposed.popleft()
+            proposed.pop(0)
         if self.proposed_id is not None and self.proposed_id[0] == end:
             return self.proposed_id[1]
         if proposed:

@@ -476,6 +476,9 @@ class PublishQueue(Actor):
     def _remove(self, pending: PendingPublish) -> None:
         del self._pending[pending.number]
         self._waiting.pop(pending.number, None)
+        if not self._pending:  # an emptied dict keeps its table
+            self._pending.clear()
+            self._waiting.clear()
         pending.after = None  # a long burst must not stay in memory as one chain
 
 

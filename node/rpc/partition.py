@@ -206,12 +206,7 @@ class RedriveStatusRpc(BaseRpc):
         if partition is None:
             promise.reject(no_replica_error(group))
             return
-
-        def status() -> dict[str, Any]:
-            mover = partition.movers.redrive
-            return mover.status() if mover is not None else {}
-
-        linearizable_read(partition.read_index(), status).then(promise.complete_from)
+        linearizable_read(partition.read_index(), partition.movers.redrive_status).then(promise.complete_from)
 
 
 @dataclass(frozen=True, slots=True)

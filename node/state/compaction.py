@@ -32,8 +32,14 @@ Leased = tuple[int, int, int]
 """(first offset, last offset, delivery count) of leased records."""
 
 
+_NO_GAPS = PagedRanges()
+"""Shared by the partitions that were never compacted."""
+
+
 class CompactionState:
     """The compaction gaps and progress of one partition."""
+
+    __slots__ = ("_gaps", "end", "is_unlimited", "passes", "removed_records", "tombstones", "until")
 
     def __init__(self) -> None:
         self.until = 0
@@ -48,7 +54,7 @@ class CompactionState:
         """Whether a PARITY_FEATURE command has lifted GAPS_MAX and allowed the paged snapshot format."""
         self.end = 0
         """The offset after the last record that compaction removed, or 0 if it removed none."""
-        self._gaps = PagedRanges()
+        self._gaps = _NO_GAPS
 
     def __bool__(self) -> bool:
         return bool(self.until or self.end)
@@ -63,6 +69,8 @@ class CompactionState:
 
     def add_gaps(self, ranges: Iterable[Range]) -> None:
         """Add ranges of removed records."""
+        if not self._gaps:
+            self._gaps = PagedRanges()
         self.removed_records += self._gaps.add(ranges)
         self._update_end()
 

@@ -26,6 +26,7 @@ from plait.wire.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_er
 from plait.wire.delivery import ONCE, read_delivery
 from plait.wire.errors import BadRequest, BatchInvalid
 from replication.machine.interface import Range
+from replication.runtime.empty_deque import EMPTY_DEQUE
 
 OUTBOX_PRODUCERS = 1 << 62
 """The first producer id reserved for outboxes and redrives. An outbox adds its Raft group number."""
@@ -73,6 +74,8 @@ VIA_EXCHANGE = RESERVED_CHARACTER
 class Outbox:
     """Replicated FIFO of offsets waiting to be moved to another queue."""
 
+    __slots__ = ("_error_bytes", "_waiting", "epoch", "moved", "records", "routed", "target")
+
     def __init__(self) -> None:
         self.epoch = 0  # incremented when records that may have been sent are dropped
         self.moved = 0  # records moved in this epoch
@@ -80,7 +83,7 @@ class Outbox:
         self.records = 0  # total records in `_waiting` and `routed`
         self.routed = RoutedDeadLetters()
         self._error_bytes = 0  # total size of the error texts in `_waiting`
-        self._waiting: deque[OutboxEntry] = deque()  # in dead-lettering order; the first entry never grows
+        self._waiting: deque[OutboxEntry] = EMPTY_DEQUE  # in dead-lettering order; the first never grows
 
     def __bool__(self) -> bool:
         return self.records > 0
@@ -96,6 +99,8 @@ class Outbox:
 
     def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int, error: str = "") -> None:
         """Append dead-lettered ranges, merging adjacent ones. The first entry may be in flight, so never grows."""
+        if self._waiting is EMPTY_DEQUE:
+            self._waiting = deque()
         waiting = self._waiting
         for first, last, reason in dead_letters:
             self.records += last - first + 1
@@ -226,8 +231,10 @@ class Outbox:
         outbox.moved, waiting, *later = snapshot
         outbox.epoch = later[0] if later else 0
         outbox.routed = RoutedDeadLetters.restored(later[1] if len(later) > 1 else [])
-        for first, last, *rest in waiting:
-            outbox._waiting.append(OutboxEntry(first, last, *(rest or (OVERFLOW, 0))))
+        if waiting:
+            outbox._waiting = deque(
+                OutboxEntry(first, last, *(rest or (OVERFLOW, 0))) for first, last, *rest in waiting
+            )
         outbox._recount()
         return outbox
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 
 from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
+from replication.runtime.empty_deque import EMPTY_DEQUE
 
 DEDUP_IDS_MAX = 500_000
 """Maximum ids per partition while memory is tight. Further ids are refused until old ones expire."""
@@ -22,11 +23,13 @@ DedupEntry = tuple[str, int, int, str]
 class DedupTable:
     """The replicated deduplication ids of one partition."""
 
+    __slots__ = ("_entries", "_order")
+
     def __init__(self) -> None:
         self._entries: dict[str, DedupEntry] = {}  # in insertion order
         # The same order, including superseded entries. The dict cannot serve as the FIFO, because finding its
         # first item gets slower as items are deleted from the front.
-        self._order: deque[DedupEntry] = deque()
+        self._order: deque[DedupEntry] = EMPTY_DEQUE
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -46,6 +49,8 @@ class DedupTable:
             return entry[1]
         self._entries.pop(dedup_id, None)
         self._entries[dedup_id] = entry = dedup_id, offset, until_ms, message_id
+        if self._order is EMPTY_DEQUE:
+            self._order = deque()
         self._order.append(entry)
         return None
 
@@ -82,6 +87,8 @@ class DedupTable:
         table = cls()
         for number, (dedup_id, offset, until_ms, *message_id) in enumerate(unpack_rows(snapshot)):
             table._entries[dedup_id] = entry = dedup_id, offset, until_ms, "".join(message_id)
+            if table._order is EMPTY_DEQUE:
+                table._order = deque()
             table._order.append(entry)
             if number % STEP_ITEMS == 0:
                 yield

@@ -70,6 +70,8 @@ class _Sender:
 class ForwardDedupTable:
     """One partition's replicated results of forwarded publishes. Only `record` changes the table."""
 
+    __slots__ = ("_senders",)
+
     def __init__(self) -> None:
         self._senders: OrderedDict[int, _Sender] = OrderedDict()  # least recently active first
 

@@ -292,8 +292,8 @@ class PartitionState:
             until = subscribed[name][3] if name in subscribed else NO_FILTER
             state.shared[name] = yield from restore_subscription(held, until)
             state.shared[name].history.since_ms = log_time_ms
-            state.shared[name].window.lost_several = set(parts.get("lost_several", {}).get(name, ()))
-            state.shared[name].window.cancelled = set(parts.get("cancelled", {}).get(name, ()))
+            state.shared[name].window.lost_several = dict.fromkeys(parts.get("lost_several", {}).get(name, ()))
+            state.shared[name].window.cancelled = dict.fromkeys(parts.get("cancelled", {}).get(name, ()))
         state.topic_subscriptions = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup)
         yield from state.transactions.restore(parts.get("transactions", []))

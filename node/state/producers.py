@@ -13,7 +13,7 @@ Where Kafka versions differ:
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain
@@ -109,6 +109,8 @@ def last_sequence(first: int, count: int) -> int:
 
 class ProducerTable:
     """One partition's replicated producer state. Only `record` and `expire` change it."""
+
+    __slots__ = ("_producers", "last_base_offset")
 
     def __init__(self) -> None:
         self._producers: OrderedDict[int, Producer] = OrderedDict()  # least recently active first
@@ -233,20 +235,22 @@ class SpeculativeProducers:
     Proposals are applied in order, so a batch counts as applied once the table has reached its base offset.
     """
 
+    __slots__ = ("_order", "_proposed", "_table")
+
     def __init__(self, table: ProducerTable) -> None:
         self._table = table
-        # By producer id: (epoch, first sequence, last sequence) of each proposed batch. No deque is empty.
-        self._proposed: dict[int, deque[tuple[int, int, int]]] = {}
-        self._order: deque[tuple[int, int]] = deque()  # (base offset, producer id), ascending
+        # By producer id: (epoch, first sequence, last sequence) of each proposed batch. No list is empty.
+        self._proposed: dict[int, list[tuple[int, int, int]]] = {}
+        self._order: list[tuple[int, int]] = []  # (base offset, producer id), ascending
 
     def __len__(self) -> int:
         """Count the batches proposed but not yet applied."""
-        self._drop_applied()
+        self.drop_applied()
         return len(self._order)
 
     def find(self, header: Sequenced) -> Duplicate | InFlight | None:
         """Look up a batch among the stored and proposed ones, without checking the sequence order."""
-        self._drop_applied()
+        self.drop_applied()
         producer_id, epoch, first = header.producer_id, header.producer_epoch, header.base_sequence
         last = last_sequence(first, header.count)
         proposed = self._proposed.get(producer_id)
@@ -258,7 +262,7 @@ class SpeculativeProducers:
 
     def check(self, header: Sequenced) -> New | Duplicate | InFlight:
         """Classify a batch as new, duplicate or in flight. Raises ProducerFenced or SequenceOutOfOrder."""
-        self._drop_applied()
+        self.drop_applied()
         producer_id = header.producer_id
         proposed = self._proposed.get(producer_id)
         if proposed is not None:
@@ -284,7 +288,7 @@ class SpeculativeProducers:
             )
         last = last_sequence(header.base_sequence, header.count)
         batch = (header.producer_epoch, header.base_sequence, last)
-        self._proposed.setdefault(producer_id, deque()).append(batch)
+        self._proposed.setdefault(producer_id, []).append(batch)
         self._order.append((base_offset, producer_id))
 
     def withdraw(self) -> None:
@@ -300,13 +304,15 @@ class SpeculativeProducers:
         self._proposed.clear()
         self._order.clear()
 
-    def _drop_applied(self) -> None:
+    def drop_applied(self) -> None:
         applied = self._table.last_base_offset
         while self._order and self._order[0][0] <= applied:
-            _, producer_id = self._order.popleft()
+            _, producer_id = self._order.pop(0)
             proposed = self._proposed[producer_id]
-            proposed.popleft()
-            if not proposed:
+            proposed.pop(0)
+            if not self._order:
+                self.reset()  # an emptied dict keeps its table
+            elif not proposed:
                 del self._proposed[producer_id]
 
 

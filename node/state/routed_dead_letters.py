@@ -65,6 +65,8 @@ class RoutedBatch(NamedTuple):
 class RoutedDeadLetters:
     """The routed batches that each target has yet to store, and each target's next sequence number."""
 
+    __slots__ = ("_next_number", "copies", "pending", "sequences")
+
     def __init__(self) -> None:
         self.pending: dict[int, deque[RoutedBatch]] = {}
         """Batches by target, oldest first. No deque is empty."""

@@ -35,10 +35,17 @@ class StreamMarks:
     """The number of entries ever added, as set by a client, minus the next offset."""
     requests: dict[int, Stamp] = field(default_factory=dict)
     """By node, the outcomes of its last stored request. A node has one request in flight per stream."""
-    idempotence: Idempotence = field(default_factory=Idempotence)
+    _idempotence: Idempotence | None = None
+
+    @property
+    def idempotence(self) -> Idempotence:
+        """Created on first use, because most partitions are not Redis streams."""
+        if self._idempotence is None:
+            self._idempotence = Idempotence()
+        return self._idempotence
 
     def snapshot(self) -> list[Any]:
-        tokens = self.idempotence.dump()
+        tokens = _NO_TOKENS if self._idempotence is None else self._idempotence.dump()
         if self.last_id is None and not self.max_deleted_id and tokens == _NO_TOKENS:
             return []
         requests = [self.requests[node].encode() for node in sorted(self.requests)]

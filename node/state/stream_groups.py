@@ -51,11 +51,23 @@ class StreamGroup:
 
 
 class StreamGroups:
+    __slots__ = ("_results", "groups", "version")
+
     def __init__(self) -> None:
         self.groups: dict[bytes, StreamGroup] = {}
-        self.results = RequestResults()
+        self._results: RequestResults | None = None
         self.version = 0
         """Counts the commands after which a blocked read must look again, although no entry was added."""
+
+    @property
+    def results(self) -> RequestResults:
+        """Created on first use, because most partitions are not Redis streams."""
+        if self._results is None:
+            self._results = RequestResults()
+        return self._results
+
+    def forget_requests(self) -> None:
+        self._results, self.version = None, 0
 
     def is_referenced(self, entry_id: int) -> bool:
         """Return whether some group has not read an entry yet, or has it pending."""
@@ -78,13 +90,13 @@ class StreamGroups:
             )
             for name, group in sorted(self.groups.items())
         ]
-        return _encode(self.version, self.results.snapshot(), groups)
+        return _encode(self.version, [] if self._results is None else self._results.snapshot(), groups)
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Steps[StreamGroups]:
         state = cls()
         state.version, results, groups = snapshot or (0, [], [])
-        state.results = RequestResults.restored(results)
+        state._results = RequestResults.restored(results) if results else None
         for name, last_id, entries_read, consumers, pending in groups:
             group = state.groups[name] = StreamGroup(last_id, entries_read)
             group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}

@@ -145,6 +145,8 @@ class OpenTransaction:
 
 
 class Transactions:
+    __slots__ = ("_dedup", "_fences", "_is_queue", "_shared", "aborted", "held", "held_records", "open")
+
     def __init__(self, is_queue: bool, shared: Mapping[str, SharedSubscription], dedup: DedupTable) -> None:
         """Keep `shared` as a live view of the partition's subscriptions.
 

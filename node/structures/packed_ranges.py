@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from node.structures.int_codec import pack, unpack
-from node.structures.ranges import BLOCK_EDGES_MAX, Range, edges_of
+from node.structures.ranges import BLOCK_EDGES_MAX, NO_BLOCKS, NO_STARTS, Range, edges_of
 from node.structures.run_map import HIGHEST_OFFSET
 
 
@@ -23,8 +23,8 @@ class PackedRanges:
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
         """Build the set from sorted ranges that neither overlap nor touch."""
-        self._blocks = [array("q")]  # a block may be empty only if it is the only one
-        self._starts = [-1]  # the first edge of each block, but -1 for block 0
+        self._blocks = NO_BLOCKS  # a block may be empty only if it is the only one
+        self._starts = NO_STARTS  # the first edge of each block, but -1 for block 0
         self._edges = 0
         self._replace(0, 0, 0, 0, array("q", edges_of(ranges)))
 
@@ -111,6 +111,10 @@ class PackedRanges:
 
     def _replace(self, block: int, low: int, high_block: int, high: int, new: array[int]) -> None:
         """Replace the edges from index `low` of one block up to index `high` of the same or a later one."""
+        if not self._edges:
+            if not new:
+                return
+            self._blocks, self._starts = [array("q")], [-1]
         blocks, starts = self._blocks, self._starts
         edges = blocks[block]
         if high_block > block:

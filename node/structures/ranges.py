@@ -130,6 +130,10 @@ class Ranges(CountingRanges):
         return self._edges[2 * at], self._edges[2 * at + 1] - 1
 
 
+# Empty sets share these, because most sets of most partitions are empty.
+NO_BLOCKS, NO_STARTS = [array("q")], [-1]
+
+
 class RangeSet:
     """A mutable set of offsets that takes about 16 bytes per range.
 
@@ -142,8 +146,8 @@ class RangeSet:
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
         # A block may be empty only if it is the only block.
-        self._blocks = [array("q")]
-        self._starts: list[int] = [-1]  # the first edge of each block, but -1 for block 0
+        self._blocks = NO_BLOCKS
+        self._starts = NO_STARTS  # the first edge of each block, but -1 for block 0
         self._count = 0
         for first, last in ranges:
             self.add(first, last)
@@ -191,6 +195,9 @@ class RangeSet:
         """Add a range, and return the number of new offsets."""
         if first > last:
             return 0
+        if not self._count:
+            self._blocks, self._starts, self._count = [array("q", (first, last + 1))], [-1], last - first + 1
+            return self._count
         block = self._block_of(first, last + 1)
         edges = self._blocks[block]
         low = bisect_left(edges, first)
@@ -235,7 +242,9 @@ class RangeSet:
     def _changed(self, block: int) -> None:
         """After a block of ranges has changed, delete it if empty, split it if too large, or update its start."""
         edges = self._blocks[block]
-        if not edges and len(self._blocks) > 1:
+        if not self._count:
+            self.clear()
+        elif not edges:
             del self._blocks[block], self._starts[block]
             self._starts[0] = -1
         elif len(edges) > BLOCK_EDGES_MAX:
@@ -254,10 +263,10 @@ class RangeSet:
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
-        return [self._blocks, self._starts]
+        return [self._blocks, self._starts] if self._count else []
 
     def clear(self) -> None:
-        self._blocks, self._starts, self._count = [array("q")], [-1], 0
+        self._blocks, self._starts, self._count = NO_BLOCKS, NO_STARTS, 0
 
     def fill(self, ranges: Iterable[Range]) -> None:
         """Replace the contents with sorted ranges that neither overlap nor touch."""

@@ -17,7 +17,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress, repeat
 from operator import is_, ne, sub
-from typing import Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 from node.structures.incremental_free import Garbage
 from node.structures.int_codec import pack, unpack
@@ -33,6 +33,11 @@ UNPACKED_BYTES = 3 * 8 * 512
 
 HIGHEST_OFFSET = (1 << 63) - 1
 """The largest possible offset."""
+
+# Empty maps share these, because most maps of most partitions are empty.
+_NO_STARTS, _NO_KEYS, _ONE_GAP, _NOT_OWNED = [-1], [[-1]], [1], [False]
+_NO_VALUES: list[list[Any]] = [[None]]
+_NO_EDGES: dict[int, tuple[list[int], array[int]]] = {}
 
 
 class FrozenRuns(Generic[V]):
@@ -91,13 +96,17 @@ class RunMap(Generic[V]):
     def __init__(self) -> None:
         # The first boundary, -1, is below every offset; the last one's value is always None.
         # No block is empty, and _starts[b] == _keys[b][0].
-        self._starts: list[int] = [-1]
-        self._keys: list[list[int]] = [[-1]]
-        self._values: list[list[V | None]] = [[None]]
-        self._gaps = [1]  # per block, the number of None values
-        self._owned = [True]  # per block, False if it is shared with a frozen view
+        self._starts: list[int] = _NO_STARTS
+        self._keys: list[list[int]] = _NO_KEYS
+        self._values: list[list[V | None]] = _NO_VALUES
+        self._gaps = _ONE_GAP  # per block, the number of None values
+        self._owned = _NOT_OWNED  # per block, False if it is shared with a frozen view or with other maps
         self._count = 0
-        self._edges: dict[int, tuple[list[int], array[int]]] = {}  # by id of a block's keys: (keys, inner edges)
+        self._edges = _NO_EDGES  # by a block's first key: (keys, inner edges)
+
+    def _allocate(self) -> None:
+        """Replace the lists that all empty maps share."""
+        self._starts, self._keys, self._values, self._gaps, self._owned = [-1], [[-1]], [[None]], [1], [True]
 
     def __len__(self) -> int:
         """Count the runs: ranges of consecutive offsets that share a value other than None."""
@@ -124,8 +133,11 @@ class RunMap(Generic[V]):
         """Like `fill`, but yield between chunks. The map is unusable until the generator finishes."""
         self.clear()
         half = BLOCK_BOUNDARIES_MAX // 2
-        keys, values = self._keys[0], self._values[0]
+        keys, values = _NO_KEYS[0], _NO_VALUES[0]
         for first, last, value in runs:
+            if self._keys is _NO_KEYS:
+                self._allocate()
+                keys, values = self._keys[0], self._values[0]
             if keys[-1] == first:
                 values[-1] = value
             else:
@@ -142,7 +154,8 @@ class RunMap(Generic[V]):
             else:
                 keys.append(last + 1)
                 values.append(None)
-        self._count_last()
+        if self._keys is not _NO_KEYS:
+            self._count_last()
 
     def _count_last(self) -> None:
         """Add the last block's assigned and unassigned ranges to the counts, once it has been filled."""
@@ -153,7 +166,8 @@ class RunMap(Generic[V]):
 
     def freeze(self) -> FrozenRuns[V]:
         """Return a view of the current contents that later changes do not affect."""
-        self._owned = [False] * len(self._keys)
+        if self._keys is not _NO_KEYS:
+            self._owned = [False] * len(self._keys)
         return FrozenRuns(self._starts, self._keys[:], self._values[:], self._gaps[:], self._count)
 
     def edges(self) -> array[int]:
@@ -162,6 +176,9 @@ class RunMap(Generic[V]):
 
     def edges_in_steps(self) -> Steps[array[int]]:
         """Like `edges`, which is quick afterwards: only blocks that have changed are scanned again."""
+        if not self._count:
+            self._edges = _NO_EDGES
+            return array("q")
         edges, cached, self._edges = array("q"), self._edges, {}
         inside = False
         for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
@@ -208,8 +225,8 @@ class RunMap(Generic[V]):
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The map is unusable afterwards."""
-        self._edges.clear()
-        return [self._keys, self._values, self._starts]
+        self._edges = _NO_EDGES
+        return [] if self._keys is _NO_KEYS else [self._keys, self._values, self._starts]
 
     def chunk_end(self, first: int, runs: int) -> int:
         """Return the offset about `runs` value changes after `first`, for splitting work into chunks."""
@@ -320,6 +337,8 @@ class RunMap(Generic[V]):
         self._count += len(new_values) - gaps
         if len(keys) > BLOCK_BOUNDARIES_MAX:
             self._split(block)
+        elif not self._count:
+            self.clear()
 
     def _append(self, first: int, stop: int, value: V) -> None:
         """Fast path of `assign` for a range that lies after every assigned offset."""
@@ -343,6 +362,9 @@ class RunMap(Generic[V]):
 
     def _own(self, block: int) -> None:
         """Copy a block that is shared with a frozen view, so that it can be changed."""
+        if not self._count:
+            self._allocate()
+            return
         self._keys[block] = self._keys[block][:]
         self._values[block] = self._values[block][:]
         self._owned[block] = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import Any
 
 from node.structures.incremental_free import Garbage
 from replication.machine.interface import Steps
@@ -14,24 +15,30 @@ BLOCK_NUMBERS_MAX = 512
 """Maximum integers in one block. A larger block is split in half."""
 
 
+_EMPTY: list[Any] = []
+"""Shared by the sets that never had a number."""
+
+
 class SortedInts:
     """A sorted integer set with constant-time access to its minimum."""
 
     __slots__ = ("_blocks", "_starts")
 
     def __init__(self) -> None:
-        self._blocks: list[list[int]] = []  # no block is empty
-        self._starts: list[int] = []  # the first integer of each block
+        self._blocks: list[list[int]] = _EMPTY  # no block is empty
+        self._starts: list[int] = _EMPTY  # the first integer of each block
 
     @classmethod
     def build(cls, numbers: Iterable[int]) -> Steps[SortedInts]:
         """Build a set from distinct integers, yielding between chunks so the event loop is not blocked."""
         found = cls()
+        blocks: list[list[int]] = []
         ordered = yield from sorted_in_steps(numbers)
         while block := list(islice(ordered, BLOCK_NUMBERS_MAX // 2)):
-            found._blocks.append(block)
-            found._starts.append(block[0])
+            blocks.append(block)
             yield
+        if blocks:
+            found._blocks, found._starts = blocks, [block[0] for block in blocks]
         return found
 
     @property
@@ -61,13 +68,15 @@ class SortedInts:
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
-        return [self._blocks, self._starts]
+        return [self._blocks, self._starts] if self._blocks else []
 
     def add(self, number: int) -> None:
+        if not self._blocks:
+            self._blocks, self._starts = [[number]], [number]
+            return
         index = bisect_right(self._starts, number) - 1
-        if index < 0:  # a new minimum, or the set is empty
-            self._blocks[:1] = [[number, *(self._blocks[0] if self._blocks else ())]]
-            self._starts[:1] = [number]
+        if index < 0:  # a new minimum
+            self._blocks[0], self._starts[0] = [number, *self._blocks[0]], number
             index = 0
         block = self._blocks[index]
         at = bisect_right(block, number)

@@ -161,6 +161,8 @@ def rejected(error: Exception) -> Promise[Any]:
 class Actor:
     """Base class for objects that handle mailbox messages in batches on the host task."""
 
+    __slots__ = ("_mailbox", "_scheduled", "alarm_ns", "host", "name", "stopped")
+
     def __init__(self, host: Host, name: str) -> None:
         self.host = host
         self.name = name
@@ -329,6 +331,8 @@ class Host:
 
 class ActorTasks:
     """A `Tasks` implementation in which a task's exception fails only the owning actor, not the node."""
+
+    __slots__ = ("_actor", "_tasks")
 
     def __init__(self, actor: Actor, tasks: Tasks) -> None:
         self._actor = actor

@@ -28,6 +28,8 @@ class Extent:
 
 
 class Extents:
+    __slots__ = ("all", "parts", "with_records")
+
     def __init__(self, parts: Iterable[Part] = ()) -> None:
         self.parts = [part for part in parts if part.visible]
         """The sections of segment files that still hold entries of this log, in index order."""

@@ -63,6 +63,39 @@ class LogStatistics:
 class GroupLog:
     """One Raft group's log, created by Store."""
 
+    __slots__ = (
+        "_installs",
+        "_newest",
+        "_segments",
+        "_snapshots",
+        "_touch",
+        "_touched",
+        "_wal",
+        "compact_entry",
+        "damages",
+        "deleted",
+        "extents",
+        "fail_over",
+        "group",
+        "hard_state",
+        "install",
+        "last_index",
+        "last_offset",
+        "last_term",
+        "live",
+        "live_version",
+        "on_damage",
+        "pins",
+        "repaired",
+        "snapshot_index",
+        "snapshot_requested",
+        "snapshot_term",
+        "source",
+        "tail",
+        "truncated_ranges",
+        "truncation_count",
+    )
+
     def __init__(
         self,
         group: int,

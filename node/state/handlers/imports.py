@@ -21,7 +21,6 @@ from node.state.handlers.interface import State
 from node.state.import_progress import ImportProgress
 from node.state.producers import ProducerTable
 from node.state.redrive import Redrive
-from node.state.request_results import RequestResults
 from node.state.stream import StreamMarks
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 from node.state.transactions import Transactions
@@ -121,7 +120,7 @@ def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end
         raise ValueError(f"it ends at offset {state.next_offset}, before its batches")
     state.producers, state.forward_dedup, state.redrive = ProducerTable(), ForwardDedupTable(), Redrive()
     state.stream_marks.requests.clear()
-    state.stream_groups.results, state.stream_groups.version = RequestResults(), 0
+    state.stream_groups.forget_requests()
     for shared in state.shared.values():
         shared.rules = Rules()  # so that no requeue below dead-letters a record
     yield from _end_transactions(state)

@@ -196,7 +196,7 @@ def test_a_new_leader_does_not_wait_for_a_cancelled_single_active_consumer():
     (first,) = queue.held
     queue.partition.post(ConsumersGone(["1.1.1"], loss=Loss(Blame.KEEP, *first[:2])))
     queue.commit()
-    assert queue.restored().cancelled == {"1.1.1"}
+    assert queue.restored().cancelled.keys() == {"1.1.1"}
     queue.lead()
     queue.consume(1, "1.1.2")
     queue.commit()

@@ -39,7 +39,7 @@ class Replicas:
         assert shared.window.suspects == sum(
             last - first + 1 for first, last, state in shared.window.runs() if state.suspicion
         )
-        assert shared.window.lost_several <= set(shared.consumers())
+        assert shared.window.lost_several.keys() <= set(shared.consumers())
         return results[0]
 
     def lease(self, first: int, last: int) -> int:
