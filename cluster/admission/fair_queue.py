@@ -10,6 +10,8 @@ import heapq
 from collections import deque
 from dataclasses import dataclass
 
+from replication.runtime.empty_deque import EMPTY_DEQUE
+
 QUANTUM_BYTES = 65_536
 """Bytes of credit each waiting producer earns per round-robin pass. Publishes spend the credit."""
 WAITING_PUBLISHES_PER_PRODUCER_MAX = 32
@@ -49,7 +51,7 @@ class FairQueue:
     def __init__(self) -> None:
         self._queues: dict[str, _ProducerQueue] = {}
         # Round-robin order. The first producer is served next.
-        self._round_robin: deque[_ProducerQueue] = deque()
+        self._round_robin: deque[_ProducerQueue] = EMPTY_DEQUE
         self._tickets: dict[int, Waiter] = {}
         self._deadlines: list[tuple[int, int]] = []
         self.waiting_bytes = 0
@@ -89,6 +91,8 @@ class FairQueue:
         queue = self._queues.get(waiter.producer)
         if queue is None:
             queue = self._queues[waiter.producer] = _ProducerQueue()
+            if self._round_robin is EMPTY_DEQUE:
+                self._round_robin = deque()
             self._round_robin.append(queue)
         queue.waiters.append(waiter)
         queue.waiting_bytes += waiter.size_bytes

@@ -74,6 +74,8 @@ class InFlight:
         assert permit.held, "permit released twice"
         permit.held = False
         del self._permits[permit.number]
+        if not self._permits:
+            self._permits.clear()  # an emptied dict keeps its table
         self.charged_bytes -= permit.charged_bytes
         self._node.in_flight_bytes -= permit.node_bytes
         self.pending_records -= permit.records - permit.evict_records

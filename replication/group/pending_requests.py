@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_right
+from operator import itemgetter
 
 from plait.wire.errors import NotLeader, OutcomeUnknown, Unavailable
 from replication.raft.core import RaftCore
@@ -17,7 +18,7 @@ class PendingRequests:
         self._name = name
         self._reads: dict[int, Promise[int]] = {}  # by ReadIndex ticket
         # confirmed reads waiting for their index to be applied
-        self._confirmed_reads: deque[tuple[int, Promise[int]]] = deque()
+        self._confirmed_reads: list[tuple[int, Promise[int]]] = []
         self._changes: list[Promise[None]] = []
         self._transfers: list[Promise[None]] = []
         self._leader_known: Promise[None] | None = None
@@ -55,8 +56,11 @@ class PendingRequests:
 
     def poll(self, core: RaftCore, applied_index: int) -> None:
         """Complete the requests whose outcome is now known."""
-        while self._confirmed_reads and self._confirmed_reads[0][0] <= applied_index:
-            self._confirmed_reads.popleft()[1].resolve(applied_index)
+        if reads := self._confirmed_reads:
+            count = bisect_right(reads, applied_index, key=itemgetter(0))
+            applied, reads[:count] = reads[:count], []
+            for _, read in applied:
+                read.resolve(applied_index)
         if self._changes and not core.membership.joint and core.membership_index <= core.commit:
             done, self._changes = self._changes, []
             for promise in done:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import attrgetter
 
 from replication.machine.interface import Entry
 from replication.raft.log import Vote
@@ -22,7 +23,7 @@ class ReplicaLog:
         """True inside `append` and `truncate_after`, where an already failed disk calls back synchronously."""
         self._log = log
         self._on_durable = on_durable
-        self._unapplied: deque[Entry] = deque()  # a contiguous suffix of the log
+        self._unapplied: list[Entry] = []  # a contiguous suffix of the log
 
     @property
     def snapshot_index(self) -> int:
@@ -64,20 +65,21 @@ class ReplicaLog:
     def take_unapplied(self, first_index: int, last_index: int, count: int) -> list[Entry]:
         """Remove and return up to `count` entries in the index range, or [] if the first is not buffered."""
         unapplied = self._unapplied
-        while unapplied and unapplied[0].index < first_index:
-            unapplied.popleft()
+        if unapplied and unapplied[0].index < first_index:
+            del unapplied[: bisect_left(unapplied, first_index, key=attrgetter("index"))]
         if not unapplied or unapplied[0].index != first_index:
             return []
         count = min(count, last_index - first_index + 1)
         if count >= len(unapplied):
-            entries = list(unapplied)
-            unapplied.clear()
-            return entries
-        return [unapplied.popleft() for _ in range(count)]
+            self._unapplied = []
+            return unapplied
+        entries = unapplied[:count]
+        del unapplied[:count]
+        return entries
 
     def put_back(self, entries: Sequence[Entry]) -> None:
         """Return entries to the buffer that were taken but not applied."""
-        self._unapplied.extendleft(reversed(entries))
+        self._unapplied[:0] = entries
 
     def clear_unapplied(self) -> None:
         """Drop the buffered entries because a snapshot supersedes them."""

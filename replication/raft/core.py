@@ -12,7 +12,6 @@ Votes, vote requests and append responses wait in `held` until the write they de
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import wraps
 from random import Random
@@ -186,8 +185,8 @@ class RaftCore:
         """Initialize the leader-only state and the tracking of pending writes."""
         self.io = 0
         """Sequence number of the latest log write."""
-        self._pending_writes: deque[list[int]] = deque()  # [io, last index, term] of each unsynced write
-        self.held: deque[tuple[int, Message]] = deque()
+        self._pending_writes: list[list[int]] = []  # [io, last index, term] of each unsynced write
+        self.held: list[tuple[int, Message]] = []
         """(io, message) pairs. Each message is sent once write number `io` is durable."""
         self._output = Output()
         self._role_state = RoleState(self.term, self.role, 0, ready=False)
@@ -206,7 +205,7 @@ class RaftCore:
         """The last log index when heartbeats were last due."""
         self.dirty = False
         """Whether the leader may have entries or probes to send on the next `take`."""
-        self.uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) of each proposal
+        self.uncommitted: list[tuple[int, int]] = []  # (last index, bytes) of each proposal
         self.uncommitted_bytes = 0
         self.transferring_to = 0
         self.transfer_ns = 0
@@ -351,10 +350,10 @@ class RaftCore:
         if self.role is Role.FENCED:
             return
         while self._pending_writes and self._pending_writes[0][0] <= io:
-            _, last_index, self.durable_term = self._pending_writes.popleft()
+            _, last_index, self.durable_term = self._pending_writes.pop(0)
             self.stable_index = max(self.stable_index, last_index)
         while self.held and self.held[0][0] <= io:
-            message = self.held.popleft()[1]
+            message = self.held.pop(0)[1]
             if message.term == self.term:  # votes and acknowledgements of older terms are obsolete
                 self._output.messages.append(message)
         if self.role is Role.LEADER:

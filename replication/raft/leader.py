@@ -80,7 +80,7 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
         return
     core.commit_to(index)
     while core.uncommitted and core.uncommitted[0][0] <= index:
-        core.uncommitted_bytes -= core.uncommitted.popleft()[1]
+        core.uncommitted_bytes -= core.uncommitted.pop(0)[1]
     conf_change.committed(core, now_ns)
 
 

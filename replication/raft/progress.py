@@ -7,7 +7,6 @@ installs a snapshot.
 
 from __future__ import annotations
 
-from collections import deque
 from enum import Enum
 
 
@@ -65,7 +64,7 @@ class Progress:
 
         Responses up to this number are stale. Acting on each rejection would resend the same entries repeatedly.
         """
-        self.window: deque[tuple[int, int]] = deque()  # (last index, bytes) of each append in flight
+        self.window: list[tuple[int, int]] = []  # (last index, bytes) of each append in flight
         self.window_bytes = 0
         self.probed_ns: int | None = None
         """When the outstanding probe or snapshot offer was sent."""
@@ -126,7 +125,7 @@ class Progress:
         """Record an acknowledgement up to `index` and return whether `match` advanced."""
         window = self.window
         while window and window[0][0] <= index:
-            self.window_bytes -= window.popleft()[1]
+            self.window_bytes -= window.pop(0)[1]
             self.acked_ns = now_ns
         if index <= self.match:
             return False

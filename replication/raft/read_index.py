@@ -6,8 +6,6 @@ after all of its reads arrived, because a response to an earlier heartbeat prove
 
 from __future__ import annotations
 
-from collections import deque
-
 
 class PendingReads:
     __slots__ = ("_asked", "_rounds", "_tickets", "round")
@@ -17,7 +15,7 @@ class PendingReads:
         """Number of the latest heartbeat round sent to confirm leadership for a batch of reads."""
         self._tickets = 0
         self._asked: list[int] = []
-        self._rounds: deque[tuple[int, int, list[int]]] = deque()  # (round, index, tickets)
+        self._rounds: list[tuple[int, int, list[int]]] = []  # (round, index, tickets)
 
     def __len__(self) -> int:
         return len(self._asked) + sum(len(tickets) for _, _, tickets in self._rounds)
@@ -43,7 +41,7 @@ class PendingReads:
         """Remove and return (read id, commit index) of the reads in heartbeat rounds up to `round_`."""
         safe: list[tuple[int, int]] = []
         while self._rounds and self._rounds[0][0] <= round_:
-            _, index, tickets = self._rounds.popleft()
+            _, index, tickets = self._rounds.pop(0)
             safe += [(ticket, index) for ticket in tickets]
         return safe
 

@@ -209,7 +209,7 @@ MUTANTS = (
         (
             edit(
                 leader.advance_commit,
-                ("core.uncommitted_bytes -= core.uncommitted.popleft()[1]", "core.uncommitted.popleft()"),
+                ("core.uncommitted_bytes -= core.uncommitted.pop(0)[1]", "core.uncommitted.pop(0)"),
             ),
         ),
     ),
