@@ -55,18 +55,28 @@ class LeaderBalancer(Actor):
         self._offers: dict[int, int] = {}  # transfers offered, by node
         self._misplaced = 0  # misplaced leaderships in the previous round
         self._led: dict[int, Group] = {}
+        self._gained: dict[int, Group] | None = None
+        """The leaderships gained since the last round, or None if the next round must check all."""
         self._pause_ms = BALANCE_INTERVAL_MS
 
     def on_leadership(self, group: Group, leads: bool) -> None:
         if leads:
             self._led[group.group] = group
-            self.reconcile()
+            if self._gained is not None:
+                self._gained[group.group] = group
+            self._schedule_round()
         else:
+            if self._gained is not None:
+                self._gained.pop(group.group, None)
             self._led.pop(group.group, None)
             self._leaving.pop(group.group, None)
 
     def reconcile(self) -> None:
         """Schedule a balancing round after nodes or assignments have changed."""
+        self._gained = None
+        self._schedule_round()
+
+    def _schedule_round(self) -> None:
         self._update_leaving()
         self._pause_ms = LOW_DISK_INTERVAL_MS if self._low_disk else BALANCE_INTERVAL_MS
         self._schedule_in(0 if self._low_disk else BALANCE_DELAY_MS)
@@ -84,7 +94,9 @@ class LeaderBalancer(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Run one round of leadership transfers."""
         self._update_leaving()
-        misplaced = [(group, replica) for group in self._led.values() if (replica := self._successor(group))]
+        groups = self._led if self._gained is None else self._gained
+        misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group))]
+        self._gained = None if misplaced or self._low_disk else {}
         for group, replica in misplaced[:TRANSFERS]:
             group.transfer(replica)  # the next round retries a failure
         if misplaced or self._leaving:

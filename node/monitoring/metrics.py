@@ -152,6 +152,9 @@ GROUP_LAG = Metric(
 )
 GROUP_MEMBERS = Metric("group_members", "gauge", "Cluster-wide: members of a native or Kafka group.", ("group",))
 UNAVAILABLE = Metric("unavailable_partitions", "gauge", "Cluster-wide: partitions that no leader serves.")
+CLUSTER_AGE = Metric(
+    "cluster_metrics_age_seconds", "gauge", "Cluster-wide: time since the cluster-wide metrics were collected."
+)
 
 NODES = Metric("nodes", "gauge", "Nodes registered in the cluster.")
 PEERS = Metric("peers", "gauge", "Other nodes that this one has a link to.")

@@ -131,7 +131,7 @@ class SegmentCleaner:
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
         parts = 0
-        for log in self._logs():
+        for log in [log for log in self._logs() if log.parts]:
             parts += len(log.parts)
             dead = [part for part in log.parts if is_dead(log, part)]
             if dead:
