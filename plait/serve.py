@@ -406,7 +406,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
                 node.broker.overview.listeners.append(each.list_connections)
                 nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node
-            metrics.cluster_source = partial(put_backlogs, get_overview=node.broker.overview.get)
+            metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
             metrics.sources.append(partial(client_metrics.put, listeners=gateways))
             metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))

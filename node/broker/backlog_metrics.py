@@ -5,23 +5,27 @@ Incomplete figures are left out, because a backlog that is too low would silence
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from heapq import nlargest
 
-from node.broker.overview_results import Destination, Overview, Subscription, largest, total
+from node.broker.overview import ClusterOverview
+from node.broker.overview_results import Destination, Subscription, largest, total
 from node.monitoring import metrics
 from node.monitoring.collector import OTHER
 from node.monitoring.prometheus import Metric, Page
-from replication.runtime.actor import Promise
 
 ROWS_MAX = 500
 """Maximum queues with their own labels, largest backlog first. The same for subscriptions and for groups."""
+OVERVIEW_WAIT_MS = 4_000
+"""How long a scrape waits for new figures. It is well below Prometheus' default scrape timeout of 10 s."""
 
 Row = tuple[tuple[str, ...], Destination | Subscription]
 
 
-async def put_backlogs(page: Page, get_overview: Callable[[], Promise[Overview]]) -> None:
-    overview = await get_overview().wait()
+async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
+    if (recent := await overviews.recent(OVERVIEW_WAIT_MS)) is None:
+        return
+    overview, age_ms = recent
+    page.put(metrics.CLUSTER_AGE, age_ms / 1_000)
     queues: list[Row] = []
     subscriptions: list[Row] = []
     for each in overview.destinations:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import trio
@@ -35,7 +36,12 @@ CHANNEL = "overview"
 PEER_TIMEOUT_MS = 2_000
 CACHE_MS = 1_000
 CACHE_NS_PER_PARTITION = 600_000
-"""About ten times the CPU cost of a partition, so a large cluster caches longer instead of working more."""
+"""About ten times the CPU cost of a partition, so a large cluster caches longer instead of working more.
+
+A peer gets as much time in addition to PEER_TIMEOUT_MS to report its partitions.
+"""
+FALLBACK_MS = 90_000
+"""How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
 
 
 class ClusterOverview:
@@ -63,12 +69,24 @@ class ClusterOverview:
         self._local = LeaderReports(metadata.catalogue, replicas, peers, clock, metadata.node_id)
         self._lock = trio.Lock()
         self._cached: Overview | None = None
-        self._expires_ns = 0
+        self._collected_ns = self._expires_ns = 0
         peers.serve(CHANNEL, self._serve)
 
     def get(self) -> Promise[Overview]:
         """Return the overview, which is cached for CACHE_MS or longer."""
         return spawn_request(self._tasks, "overview", self._get())
+
+    async def recent(self, wait_ms: int) -> tuple[Overview, int] | None:
+        """Return the overview and its age in milliseconds, or the previous one if it takes more than `wait_ms`.
+
+        The collection then continues for the next caller. Returns None if the previous one is too old.
+        """
+        with trio.move_on_after(wait_ms / 1_000), suppress(PlaitError):
+            await self.get().wait()
+        now_ns = self.clock.monotonic_ns()
+        if self._cached is None or now_ns >= self._expires_ns + FALLBACK_MS * 1_000_000:
+            return None
+        return self._cached, (now_ns - self._collected_ns) // 1_000_000
 
     def connections(self) -> Promise[list[ConnectionInfo]]:
         """List the client connections of all nodes that respond."""
@@ -101,7 +119,8 @@ class ClusterOverview:
     async def _get(self) -> Overview:
         async with self._lock:
             if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
-                self._cached = await self._collect()
+                began_ns = self.clock.monotonic_ns()
+                self._cached, self._collected_ns = await self._collect(), began_ns
                 partitions = sum(each.partitions for each in self._cached.destinations)
                 cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
                 self._expires_ns = self.clock.monotonic_ns() + cache_ns
@@ -125,7 +144,8 @@ class ClusterOverview:
                         offsets[raft_group].add(group.offsets[topic.topic_id].get(number, 0))
         time_ms = self.clock.wall_ms()
         responsive = [node for node in up if node in coordinators]
-        leaders = await self._ask(responsive, "partitions", offsets, dict[int, PartitionReport])
+        extra_ms = sum(len(each.groups) for each in catalogue.topics()) * CACHE_NS_PER_PARTITION // 1_000_000
+        leaders = await self._ask(responsive, "partitions", offsets, dict[int, PartitionReport], extra_ms)
         partitions = {group: report for each in leaders.values() for group, report in each.items()}
         silent = set(up).difference(leaders)
         destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
@@ -158,10 +178,12 @@ class ClusterOverview:
         found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
         return [each for node in sorted(found) for each in found[node]]
 
-    async def _ask(self, peers: Iterable[int], request: str, argument: Any, result: type[T]) -> dict[int, T]:
+    async def _ask(
+        self, peers: Iterable[int], request: str, argument: Any, result: type[T], extra_ms: int = 0
+    ) -> dict[int, T]:
         """Return the response of this node and of each of `peers` that gives one."""
-        payload = [msgpack.encode(argument)]
-        calls = {node: self._peers.call(node, CHANNEL, [request], payload, PEER_TIMEOUT_MS) for node in peers}
+        payload, timeout_ms = [msgpack.encode(argument)], PEER_TIMEOUT_MS + extra_ms
+        calls = {node: self._peers.call(node, CHANNEL, [request], payload, timeout_ms) for node in peers}
         responses = {self._node_id: await self._handle(request, argument)}
         for node, call in calls.items():
             try:

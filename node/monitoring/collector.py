@@ -6,7 +6,6 @@ One scrape runs at a time and its result is cached briefly, which makes frequent
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from itertools import chain
 from typing import Protocol
 
@@ -24,7 +23,6 @@ from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.replicas import Replicas
 from plait.version import __version__
-from plait.wire.errors import PlaitError
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
@@ -34,8 +32,6 @@ METRICS_TOPICS_MAX = 200
 """Maximum topics and queues with their own label, oldest first. The rest are summed under OTHER."""
 SCRAPE_INTERVAL_MS = 200
 """How long a scrape is cached."""
-CLUSTER_TIMEOUT_MS = 4_000
-"""Time limit for the cluster-wide metrics. It is well below Prometheus' default scrape timeout of 10 s."""
 NS_PER_S = 1_000_000_000
 OTHER = "(other)"
 """Label for topics beyond the limit. Topic names cannot contain parentheses."""
@@ -100,8 +96,7 @@ class MetricsCollector:
         replicas = await self._count_groups(page, node)
         await self._count_partitions(page, node, replicas)
         if self.cluster_source is not None and node.metadata.replica.ready:
-            with trio.move_on_after(CLUSTER_TIMEOUT_MS / 1_000), suppress(PlaitError):
-                await self.cluster_source(page)
+            await self.cluster_source(page)
 
     def _put_process(self, page: Page) -> None:
         health = self.health

@@ -17,6 +17,8 @@ from replication.runtime.environment import Clock
 T = TypeVar("T")
 SLICE_NS = 2_000_000
 """Time after which counting yields to the event loop."""
+BUSY_SLICE_NS = 20_000_000
+"""Longest slice on a busy node, where a slice lasts as long as the other work that ran before it."""
 SLICE_PARTITIONS = 32
 """Number of items that `in_slices` processes between checks of the elapsed time."""
 
@@ -89,10 +91,14 @@ class ReplicaSum:
 
 
 async def in_slices(clock: Clock, items: Iterable[T]) -> AsyncIterator[T]:
-    """Iterate over `items`, yielding to the event loop about every SLICE_NS."""
-    since_ns = clock.monotonic_ns()
+    """Iterate over `items`, yielding to the event loop about every SLICE_NS.
+
+    With fixed slices, a node that is busy for 100 ms between them would need fifty times as long.
+    """
+    until_ns = clock.monotonic_ns() + SLICE_NS
     for number, item in enumerate(items):
         yield item
-        if number % SLICE_PARTITIONS == 0 and clock.monotonic_ns() - since_ns > SLICE_NS:
+        if number % SLICE_PARTITIONS == 0 and (paused_ns := clock.monotonic_ns()) > until_ns:
             await trio.lowlevel.checkpoint()
-            since_ns = clock.monotonic_ns()
+            now_ns = clock.monotonic_ns()
+            until_ns = now_ns + min(max(SLICE_NS, now_ns - paused_ns), BUSY_SLICE_NS)

@@ -4,7 +4,7 @@ from functools import partial
 
 import trio
 
-from node.broker import backlog_metrics
+from node.broker import backlog_metrics, overview
 from node.monitoring.collector import OTHER
 from tests.integration.clusters import retrying, running_cluster
 from tests.integration.nodes import batch_of, running_node
@@ -13,7 +13,7 @@ from tests.integration.test_metrics import figures_of, metrics_of
 
 async def scrape(node):
     metrics = metrics_of(node)
-    metrics.cluster_source = partial(backlog_metrics.put_backlogs, get_overview=node.broker.overview.get)
+    metrics.cluster_source = partial(backlog_metrics.put_backlogs, overviews=node.broker.overview)
     return await figures_of(metrics.scrape)
 
 
@@ -26,6 +26,25 @@ async def test_largest_backlogs_have_series_and_the_rest_are_summed(tmp_path, mo
         found = await scrape(node)
     shown = {key[1]: value for key, value in found.items() if key[0] == "queue_backlog_records"}
     assert shown == {"b": 4, "d": 3, OTHER: 12}
+
+
+async def test_a_late_collection_is_replaced_by_the_previous_one_for_a_limited_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(overview, "CACHE_MS", 0)
+    monkeypatch.setattr(overview, "CACHE_NS_PER_PARTITION", 0)
+    backlog, age = ("queue_backlog_records", "jobs"), ("cluster_metrics_age_seconds",)
+    async with running_node(tmp_path) as node:
+        await node.broker.admin.create("queue", "jobs", {}).wait()
+        assert (await scrape(node))[backlog] == 0
+        await node.broker.publisher.publish("jobs", 0, batch_of(b"x"), "test").wait()
+        async with node.broker.overview._lock:  # no collection can finish
+            with monkeypatch.context() as patch:
+                patch.setattr(backlog_metrics, "OVERVIEW_WAIT_MS", 20)
+                found = await scrape(node)
+                assert found[backlog] == 0
+                assert found[age] > 0
+                patch.setattr(overview, "FALLBACK_MS", 0)
+                assert not {backlog, age} & (await scrape(node)).keys()
+        assert (await scrape(node))[backlog] == 1
 
 
 async def test_one_node_reports_a_queue_and_omits_it_while_a_partition_is_unavailable(tmp_path):
