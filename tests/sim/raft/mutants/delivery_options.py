@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from node.clock import agreement
 from node.delivery.attributes import AttributeIndex
 from node.delivery.inflight_window import InflightWindow
 from node.delivery.overflow import dead_letter_oldest
@@ -154,5 +155,13 @@ MUTANTS = (
         (edit(resolve_attributes, ("deliver_at_ms + ttl_ms", "log_time_ms - 1 + ttl_ms // 2")),),
         Layer.QUEUES,
         workload="wishes",
+    ),
+    Mutant(
+        "node trusts its own clock",
+        (),
+        "A node uses its clock although the majority disagrees.",
+        (edit(agreement.choose_time, ("if 2 * count > nodes:", "if count:")),),
+        Layer.QUEUES,
+        kinds=("wall jump",),
     ),
 )

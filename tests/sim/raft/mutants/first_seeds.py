@@ -97,8 +97,10 @@ FIRST_SEEDS: dict[str, int] = {
     "compaction uses uncommitted records": 5,
     "what was given up replaces others": 26,
     "replicas stay where they are": 2,
-    "batch overtakes a refused one": 5,
+    "batch overtakes a refused one": 1,
     "cancelled consumers not in the snapshot": 2,
     "SQS message received too often": 3,
+    "replaced generation commits": 110,
+    "pending entries not in the snapshot": 6,
 }
 """By name; 0 where a name is not here."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from node.coordinator import group_offsets
 from node.delivery import visibility
 from node.partition.publish import PublishHandler
 from node.routing.accumulator import Accumulator
 from node.state.machine import PartitionState
+from node.state.stream_groups import StreamGroups
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -41,5 +43,21 @@ MUTANTS = (
         (edit(visibility.dead_letter_exhausted, (">= limit", "> limit")),),
         Layer.GATEWAYS,
         workload="visibility",
+    ),
+    Mutant(
+        "replaced generation commits",
+        (),
+        "A member of a classic Kafka group commits offsets after a later generation has begun.",
+        (edit(group_offsets.apply_group_offsets, ("state.classic.check_commit(", "(")),),
+        Layer.GATEWAYS,
+        workload="kafka groups",
+    ),
+    Mutant(
+        "pending entries not in the snapshot",
+        (),
+        "After a restore, a Redis group has lost its pending entries.",
+        (edit(StreamGroups.restored, ("group.pending.put(entry_id, PendingEntry(*entry))", "pass")),),
+        Layer.GATEWAYS,
+        workload="redis groups",
     ),
 )
