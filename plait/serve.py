@@ -125,6 +125,7 @@ class StartupPlan:
 
 def serve(settings: Settings) -> int:
     """Run a broker until it gets SIGTERM or SIGINT. Returns the process's exit code."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # with TLS, it later reloads the certificates
     raise_descriptor_limit()
     try:
         plan = plan_startup(settings)

@@ -101,6 +101,7 @@ class Announcements(Actor):
         own = self._group_of(group)
         if own is not None and not own.failure:
             node, term = own.leader_node, own.term
+            own.expedite_election()  # the client sends no request until it learns of a leader
         announced = self._leaders.leader(group)
         if announced is not None and (announced.term > term or (announced.term == term and not node)):
             node, term = announced.node_id, announced.term

@@ -51,8 +51,8 @@ class ControlledShutdown:
         peers.serve(CHANNEL, self._on_announcement)
 
     def may_lead(self, node: int) -> bool:
-        """Return whether a peer can take over leadership: it is up and not shutting down."""
-        return node not in self._stopping_peers and self._peers.is_up(node)
+        """Return whether a peer can take over leadership: it is up, its disk works and it is not shutting down."""
+        return node not in self._stopping_peers and self._peers.is_up(node) and node not in self._peers.withdrawn
 
     def node_changed(self, node: int) -> None:
         """Clear a peer's shutdown announcement when the peer goes down or comes back."""

@@ -1,7 +1,8 @@
 """Disk alarms: each node reports its disk pressure to every peer, and again after a reconnect.
 
 A node that is low on space gives up its leaderships (node/groups/preferred_leader.py). A partition blocks
-publishes while no majority of its replicas has space (cluster/admission/partition.py).
+publishes while no majority of its replicas has space (cluster/admission/partition.py). A node whose disk hangs
+withdraws from replication (replication/peers/withdrawal.py).
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ CHANNEL = "space"
 """Peer channel for disk pressure reports."""
 REPORT_TIMEOUT_MS = 1_000
 """Timeout and retry interval of a disk pressure report."""
+WITHDRAWN = "withdrawn"
+"""Follows the level in a report. Older nodes refuse it, and elect other leaders after their usual timeouts."""
 
 _logger = structlog.get_logger("plait.node")
 
@@ -38,8 +41,8 @@ class DiskAlarms:
         self._pressure = pressure
         self._changed = changed
         self._local = DiskPressure()
-        self._acknowledged: dict[int, Storage] = {}
-        """The level that each peer last acknowledged."""
+        self._acknowledged: dict[int, list[str]] = {}
+        """The report that each peer last acknowledged."""
         self._sent_ns: dict[int, int] = {}
         """Send time of the unacknowledged report to each peer."""
         peers.serve(CHANNEL, self._on_report)
@@ -52,18 +55,38 @@ class DiskAlarms:
     def has_space(self, node: int) -> bool:
         return node not in self._pressure.peer_disk_pressure
 
-    def update(self, now_ns: int, storage: Storage) -> None:
-        """Record the local disk pressure and report it to peers that are out of date. Called periodically."""
+    def update(self, now_ns: int, storage: Storage, hung: bool = False, backlogged: bool = False) -> None:
+        """Record the local disk's state and report it to peers that are out of date. Called periodically."""
+        peers = self._peers
+        peers.drops_entries = backlogged
+        if (hung and self._others_can_serve()) != peers.has_withdrawn:
+            peers.set_withdrawn(peers.identity.node_id, not peers.has_withdrawn)
+            _logger.warning("withdrew from replication" if peers.has_withdrawn else "rejoined replication")
         if self._local.update(now_ns, storage):
             _logger.info("disk space of this node changed", space=self._local.level)
             self._changed()
         if self._pressure.peer_disk_pressure:
             self._forget_removed()
-        for node in self._peers.nodes_up():
+        report: list[str] = [self._local.level, WITHDRAWN] if peers.has_withdrawn else [self._local.level]
+        for node in peers.nodes_up():
             sent_ns = self._sent_ns.get(node)
             due = sent_ns is None or now_ns - sent_ns >= REPORT_TIMEOUT_MS * NS_PER_MS
-            if due and self._acknowledged.get(node) != self._local.level:
-                self._report(node, now_ns)
+            if due and self._acknowledged.get(node) != report:
+                self._report(node, now_ns, report)
+
+    def _others_can_serve(self) -> bool:
+        """Return whether a majority of the nodes remains without this one. If not, withdrawing helps no client.
+
+        Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
+        """
+        peers = self._peers
+        own = peers.identity.node_id
+        others = [
+            node
+            for node in peers.nodes_up()
+            if node not in peers.withdrawn or (peers.has_withdrawn and node > own)
+        ]
+        return 2 * len(others) > len(peers.nodes_known()) + 1
 
     def _forget_removed(self) -> None:
         known = self._peers.nodes_known()
@@ -71,20 +94,21 @@ class DiskAlarms:
             del self._pressure.peer_disk_pressure[node]
             self._changed()
 
-    def _report(self, node: int, now_ns: int) -> None:
+    def _report(self, node: int, now_ns: int, report: list[str]) -> None:
         self._sent_ns[node] = now_ns
-        level = self._local.level
-        pending = self._peers.call(node, CHANNEL, [level], timeout_ms=REPORT_TIMEOUT_MS)
-        pending.then(partial(self._on_acknowledged, node, level))
+        self._acknowledged.pop(node, None)  # the peer may get the report even if its response is lost
+        pending = self._peers.call(node, CHANNEL, report, timeout_ms=REPORT_TIMEOUT_MS)
+        pending.then(partial(self._on_acknowledged, node, report))
 
-    def _on_acknowledged(self, node: int, level: Storage, done: Promise[ReceivedResponse]) -> None:
+    def _on_acknowledged(self, node: int, report: list[str], done: Promise[ReceivedResponse]) -> None:
         if done.error is None:  # otherwise `update` sends the report again
-            self._acknowledged[node] = level
+            self._acknowledged[node] = report
             self._sent_ns.pop(node, None)
 
     def _on_report(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         before = self._pressure.peer_disk_pressure.get(node, "none")
-        match head:
+        withdrawn = head[1:] == [WITHDRAWN]
+        match head[:1] if withdrawn else head:
             case ["none"]:
                 self._pressure.peer_disk_pressure.pop(node, None)
             case ["low" | "critical" as level]:
@@ -93,6 +117,10 @@ class DiskAlarms:
                 raise BadRequest(f"unknown disk pressure level {head!r:.60} on channel {CHANNEL}")
         if head[0] != before:
             _logger.info("disk space of a node changed", node=node, space=head[0])
+            self._changed()
+        if withdrawn != (node in self._peers.withdrawn):
+            _logger.warning("disk of a node is hung" if withdrawn else "node rejoined replication", node=node)
+            self._peers.set_withdrawn(node, withdrawn)
             self._changed()
         return resolved(([], ()))
 

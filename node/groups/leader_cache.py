@@ -22,10 +22,12 @@ class LeaderCache:
         self._table = LeaderTable()
 
     def leader(self, group: int) -> Leader | None:
-        """Return a group's last known leader and term."""
+        """Return a group's last known leader and term, for a request that waits for it."""
         own = self._group_of(group)
-        if own is not None and own.leader_node:
-            self._table.record_hint(group, Leader(own.leader_node, own.term))
+        if own is not None:
+            own.expedite_election()
+            if own.leader_node:
+                self._table.record_hint(group, Leader(own.leader_node, own.term))
         return self._table.leader(group)
 
     def node(self, group: int) -> int:

@@ -15,6 +15,7 @@ import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.assignment import INITIAL_REPLICAS_MAX, Assignment, Replica
+from node.groups.command_replica import CommandReplica
 from node.groups.leadership_log import LeadershipLog
 from replication.group.driver import Group
 from replication.machine.interface import StateMachine
@@ -118,6 +119,7 @@ class GroupRegistry:
             self._settings,
             self.leadership_log.on_role_change,
             self.throttle,
+            essential=isinstance(machine, CommandReplica),
         )
         machine.driven_by(opened)
         self._in_use[group] = _log_id(group, replica)

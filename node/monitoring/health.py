@@ -41,6 +41,8 @@ class Health:
     def readiness_failures(self) -> list[str]:
         """Return the reasons why the node cannot serve requests. The list is empty if it is ready."""
         found = self.liveness_failures()
+        if self.store is not None and self.store.watchdog.hung:
+            found.append("the disk of this node is hung: writes to it do not complete")
         if self.stage != SERVING:
             found.append(f"this node is {self.stage}")
         if self.stage in (SERVING, REGISTERING, OPENING):

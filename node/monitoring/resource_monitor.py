@@ -50,7 +50,7 @@ class ResourceMonitor:
         leadership_log: LeadershipLog,
         cluster_settings: Callable[[], ClusterSettings],
         memory_bytes_max: int | None = None,
-        on_storage: Callable[[int, Storage], None] = lambda now_ns, storage: None,
+        on_storage: Callable[[int, Storage, bool, bool], None] = lambda now_ns, storage, hung, backlogged: None,
         *,
         shares_space: bool = False,
     ) -> None:
@@ -102,8 +102,10 @@ class ResourceMonitor:
         self._samples += 1
         if self._shares_space:
             self._store.set_space_thresholds(*space_thresholds(cluster_settings.min_free_bytes))
-        storage, now_ns = self._store.pressure, self._environment.clock.monotonic_ns()
-        self._on_storage(now_ns, storage)
+        watchdog, now_ns = self._store.watchdog, self._environment.clock.monotonic_ns()
+        watchdog.sample(now_ns)
+        storage = self._store.pressure
+        self._on_storage(now_ns, storage, watchdog.hung, watchdog.backlogged)
         if storage != pressure.storage:
             self._storage_changed(pressure.storage, storage)
             pressure.storage = storage

@@ -316,6 +316,8 @@ class RemoteConsumers:
         if isinstance(done.error, NotLeader):
             own = self._replicas.group(group)
             leader, term = (own.leader_node, own.term) if own is not None else (0, 0)
+            if own is not None:
+                own.expedite_election()
             response.reject(NotLeader(done.error.message, leader=leader, term=term))
         else:
             response.complete_from(done)

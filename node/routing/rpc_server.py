@@ -171,6 +171,7 @@ class RpcServer:
         own = self._replicas.group(group)
         if own is None:
             return NotLeader(error.message, leader=0, term=0)
+        own.expedite_election()
         return NotLeader(error.message, leader=own.leader_node, term=own.term)
 
     def _node_changed(self, node: int, up: bool) -> None:

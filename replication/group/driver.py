@@ -106,10 +106,12 @@ class Group(Actor):
         settings: RaftSettings | None = None,
         observer: Callable[[Group, RoleChange], None] | None = None,
         throttle: Throttle | None = None,
+        essential: bool = False,
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
-        `observer` is notified of role changes. `throttle` limits catch-up traffic to replicas being added.
+        `observer` is notified of role changes. `throttle` limits catch-up traffic to replicas being added. The
+        elections of an `essential` group, such as the catalogue, never wait for those of other groups.
         """
         super().__init__(host, f"group/{group}")
         self.group = group
@@ -139,6 +141,7 @@ class Group(Actor):
         self._checkpointing = False
         self._needs_snapshot = False  # damage prevents applying entries until a snapshot arrives
         self._transport = GroupTransport(group, links, lambda: self.post(_TICK, always=True))
+        self._transport.essential = essential
         self._pending = PendingRequests(self.name)
 
     async def open(self, initial: Membership | None, *, eager: bool = False) -> None:
@@ -209,8 +212,8 @@ class Group(Actor):
         return self._transport.node(self.core.leader) if self.core is not None else 0
 
     async def wait_for_leader(self) -> None:
-        """Wait until a leader is known, or this replica is fenced or stopped."""
-        while not (self.leader_node or self.failure or self.stopped):
+        """Wait until a leader is known, or this replica is fenced or stopped, or hears from no leader at all."""
+        while not (self.leader_node or self._is_inactive() or (self._links and self._links.has_withdrawn)):
             await self._pending.leader().wait()
 
     @property
@@ -305,6 +308,13 @@ class Group(Actor):
     def is_throttled(self, replica: int) -> bool:
         return self.core is not None and replica in self.core.throttled
 
+    def expedite_election(self) -> None:
+        """Record that a client waits for a leader. If none is known, this group campaigns before idle ones."""
+        core, transport = self.core, self._transport
+        if core is not None and (not core.leader or transport.awaiting_slot) and not transport.urgent:
+            transport.urgent = True
+            self.post(_TICK, always=True)
+
     def retire(self) -> None:
         """Stop campaigning and accepting leadership transfers. A current leader keeps leading."""
         self._retired = True
@@ -364,14 +374,16 @@ class Group(Actor):
         self.post(message)
 
     def node_down(self, node_id: int) -> None:
-        self.post((RaftCore.node_down, node_id))
+        self.post((self._on_node_down, node_id))
 
     def node_up(self, node_id: int) -> None:
-        self.post((RaftCore.node_up, node_id))
+        self.post((self._on_node_up, node_id))
 
     def wake(self) -> None:
         """Resume this idle replica's heartbeats and timers, because a peer does not consider the group idle."""
-        self.post((RaftCore.wake,))
+        if self.quiesced:
+            self._transport.request_wake(0)
+            self.post(_TICK)
 
     def unreachable(self, node_id: int) -> None:
         """Notify the Raft core that messages to a node may have been lost."""
@@ -430,8 +442,28 @@ class Group(Actor):
         self._pending.poll(core, self.applied_index)
         self._set_alarm()
 
+    def _on_node_down(self, core: RaftCore, now_ns: int, node_id: int) -> None:
+        self._transport.cancel_wake(node_id)
+        core.node_down(now_ns, node_id)
+
+    def _on_node_up(self, core: RaftCore, now_ns: int, node_id: int) -> None:
+        """Tell the Raft core, unless that would wake it: thousands of idle leaders must not wake at once."""
+        self._transport.attempts = 0
+        if core.asleep and any(progress.node == node_id for progress in core.progress.values()):
+            self._transport.request_wake(node_id)
+            self._wake_if_due(core, now_ns)
+        else:
+            core.node_up(now_ns, node_id)
+
+    def _wake_if_due(self, core: RaftCore, now_ns: int) -> None:
+        for node_id in self._transport.due_wakes(core):
+            if node_id:
+                core.node_up(now_ns, node_id)
+            core.wake(now_ns)
+
     def _tick(self, core: RaftCore, now_ns: int) -> None:
         """Run the Raft core's timer if it is due. An election waits while too many others run on this node."""
+        self._wake_if_due(core, now_ns)
         if self._is_due(core, now_ns) and self._transport.leader_is_slow(core):
             core.leader_is_slow(now_ns)
         if self._is_due(core, now_ns) and (self._is_alone() or self._transport.may_campaign(core)):
@@ -443,7 +475,10 @@ class Group(Actor):
 
     def _deadline_ns(self, core: RaftCore) -> int | None:
         retired = self._retired and core.role is not Role.LEADER  # a follower's timer only starts elections
-        return None if retired else core.next_deadline_ns()
+        deadline_ns = None if retired else core.next_deadline_ns()
+        if self._transport.attempts > 1 and deadline_ns is not None:
+            return deadline_ns + self._transport.backoff_ns(core)
+        return deadline_ns
 
     def _on_synced(self, io: int, error: Exception | None) -> None:
         """Handle a completed log write. Errors may arrive re-entrantly, while the Raft core is appending."""

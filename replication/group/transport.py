@@ -1,4 +1,4 @@
-"""Routes one replica's Raft messages to nodes, reports when it is idle and asks permission to start elections."""
+"""Routes one replica's Raft messages to nodes, reports when it is idle and paces its elections and wake-ups."""
 
 from __future__ import annotations
 
@@ -7,13 +7,21 @@ from typing import Protocol
 
 from replication.machine.interface import Role
 from replication.raft.core import RaftCore
-from replication.raft.elections import may_campaign
+from replication.raft.elections import awaits_votes, may_campaign
 from replication.raft.membership import Membership
 from replication.raft.messages import Message
+from replication.raft.settings import NS_PER_MS
+
+BACKOFF_DOUBLINGS_MAX = 3
+"""How often the time between a replica's failed elections doubles."""
 
 
 class Links(Protocol):
     """The peer network operations that a Raft group uses. Implemented by `Peers`."""
+
+    @property
+    def has_withdrawn(self) -> bool:
+        """Whether this node takes no part in replication, because its disk hangs."""
 
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Send a Raft message without blocking. Delivery is not guaranteed."""
@@ -27,20 +35,46 @@ class Links(Protocol):
     def on_woken(self, group: int) -> None:
         """Record that an idle replica resumed its heartbeats and timers."""
 
-    def may_campaign(self, group: int, on_granted: Callable[[], None]) -> bool:
+    def may_campaign(self, group: int, on_granted: Callable[[], None], urgent: bool) -> bool:
         """Return whether the group may start an election now. If too many are running, call `on_granted` later."""
 
     def end_campaign(self, group: int) -> None:
         """Stop counting the group against the node's limit on concurrent elections."""
 
+    def may_wake(self, group: int, on_granted: Callable[[], None]) -> bool:
+        """Return whether an idle group may wake now. If too many have, call `on_granted` later."""
+
+    def end_wake(self, group: int) -> None:
+        """Stop counting the group against the node's limit on concurrent wake-ups."""
+
 
 class GroupTransport:
     """Connects one replica to its peers. Sends nothing if `links` is None."""
 
-    __slots__ = ("_campaigning", "_group", "_links", "_nodes", "_on_slot", "_quiesced", "awaiting_slot")
+    __slots__ = (
+        "_campaigning",
+        "_due_ns",
+        "_group",
+        "_links",
+        "_nodes",
+        "_on_slot",
+        "_quiesced",
+        "_wake_for",
+        "_waking",
+        "attempts",
+        "awaiting_slot",
+        "essential",
+        "urgent",
+    )
 
     def __init__(self, group: int, links: Links | None, on_slot: Callable[[], None]) -> None:
-        """`on_slot` is called when a replica held back by the limit on concurrent elections may start one."""
+        """`on_slot` is called when a replica that was held back may start its election or wake."""
+        self.essential = False
+        """Whether other groups depend on this one, so that its elections never wait."""
+        self.urgent = False
+        """Whether a client has asked for the leader since this replica last campaigned."""
+        self.attempts = 0
+        """Elections started since a leader was last known or a node came up."""
         self.awaiting_slot = False
         """Whether the replica's election is held back by the node's limit on concurrent elections."""
         self._group = group
@@ -49,6 +83,9 @@ class GroupTransport:
         self._nodes: dict[int, int] = {}  # node id by replica id
         self._quiesced = False  # as last reported to the links
         self._campaigning = False  # holds or awaits a campaign slot
+        self._due_ns: int | None = None  # the election timeout for which it does
+        self._waking = False  # holds a wake-up slot
+        self._wake_for: tuple[int, ...] = ()  # see `request_wake`
 
     def node(self, replica: int) -> int:
         """Return the node that hosts `replica`, or 0 if unknown."""
@@ -75,7 +112,9 @@ class GroupTransport:
         links = self._links
         if links is None:
             return
-        if self._campaigning and (core.leader or failed or not may_campaign(core)):
+        if self.attempts and core.leader:
+            self.attempts = 0
+        if self._campaigning and (failed or not self._needs_slot(core)):
             self._campaigning = self.awaiting_slot = False
             links.end_campaign(self._group)
         if core.asleep is self._quiesced:
@@ -83,11 +122,23 @@ class GroupTransport:
         self._quiesced = core.asleep
         if not core.asleep:
             links.on_woken(self._group)
-        elif core.role is Role.LEADER:
+            if self._wake_for:  # something else woke the replica first
+                self._on_slot()
+            return
+        self.urgent = False
+        if self._waking:
+            self._end_wake()
+        if core.role is Role.LEADER:
             nodes = [progress.node for progress in core.progress.values() if progress.asleep]
             links.on_quiesced(self._group, core.term, core.membership.members()[core.replica], nodes)
         else:
             links.on_quiesced(self._group, core.term, self.node(core.leader), ())
+
+    def _needs_slot(self, core: RaftCore) -> bool:
+        """A replica leaves the queue when its timer restarts, and frees its slot when no more votes can arrive."""
+        return may_campaign(core) and (
+            core.election_ns == self._due_ns if self.awaiting_slot else awaits_votes(core)
+        )
 
     def leader_is_slow(self, core: RaftCore) -> bool:
         """Return whether a follower's leader seems silent only because all messages from its node are late."""
@@ -97,10 +148,47 @@ class GroupTransport:
 
     def may_campaign(self, core: RaftCore) -> bool:
         """Return False if the replica has to wait because too many elections are running on this node."""
-        if self._links is not None and core.role is Role.FOLLOWER and may_campaign(core):
-            self._campaigning = True
-            self.awaiting_slot = not self._links.may_campaign(self._group, self._slot_granted)
+        if self._links is not None and not self.essential and core.role is Role.FOLLOWER and may_campaign(core):
+            self._campaigning, self._due_ns = True, core.election_ns
+            self.awaiting_slot = not self._links.may_campaign(self._group, self._slot_granted, self.urgent)
+            if not self.awaiting_slot:
+                self.attempts, self.urgent = self.attempts + 1, False
         return not self.awaiting_slot
+
+    def backoff_ns(self, core: RaftCore) -> int:
+        """Return the time to add to the election timeout after repeated failures, unless a client waits."""
+        if self.urgent or core.leader:
+            return 0
+        return ((1 << min(self.attempts - 1, BACKOFF_DOUBLINGS_MAX)) - 1) * core.settings.election_ms * NS_PER_MS
+
+    def request_wake(self, node: int) -> None:
+        """Queue for a wake-up, because `node` has returned or, with 0, because a peer thinks the group active."""
+        if node not in self._wake_for:
+            self._wake_for += (node,)
+
+    def cancel_wake(self, node: int) -> None:
+        if node in self._wake_for:
+            self._wake_for = tuple(each for each in self._wake_for if each != node)
+            if not self._wake_for:
+                self._end_wake()
+
+    def due_wakes(self, core: RaftCore) -> tuple[int, ...]:
+        """Return and forget the arguments of `request_wake` if the replica is awake or may wake now."""
+        if not self._wake_for:
+            return ()
+        if not core.asleep or self.essential or self._links is None:
+            self._end_wake()
+        elif self._links.may_wake(self._group, self._on_slot):
+            self._waking = True
+        else:
+            return ()
+        due, self._wake_for = self._wake_for, ()
+        return due
+
+    def _end_wake(self) -> None:
+        self._waking = False
+        if self._links is not None:
+            self._links.end_wake(self._group)
 
     def _slot_granted(self) -> None:
         self.awaiting_slot = False

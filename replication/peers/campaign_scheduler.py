@@ -1,4 +1,4 @@
-"""Actor that lets waiting Raft groups start elections as the node's limit on concurrent elections allows."""
+"""Actor that lets waiting Raft groups start elections, or wake, as the node's limit on either allows."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from replication.runtime.actor import Actor, Host, MailboxFull
 
 
 class CampaignScheduler(Actor):
-    """Calls back waiting Raft groups when `CampaignLimiter` lets them start an election."""
+    """Calls back waiting Raft groups when `CampaignLimiter` gives them a slot."""
 
     def __init__(self, host: Host, campaigns: CampaignLimiter) -> None:
         super().__init__(host, "peers/campaigns")
         self._campaigns = campaigns
         self._callbacks: dict[int, Callable[[], None]] = {}
 
-    def may_start(self, group: int, on_granted: Callable[[], None]) -> bool:
-        """Return whether the group may start an election now. If not, `on_granted` is called when it may."""
-        granted = self._campaigns.may_start(group, self.host.clock.monotonic_ns())
+    def may_start(self, group: int, on_granted: Callable[[], None], urgent: bool = False) -> bool:
+        """Return whether the group may start now. If not, `on_granted` is called when it may."""
+        granted = self._campaigns.may_start(group, self.host.clock.monotonic_ns(), urgent)
         if granted:
             self._callbacks.pop(group, None)
         else:

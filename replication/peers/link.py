@@ -69,8 +69,8 @@ class LinkOwner(DialerOwner, Protocol):
     def unreachable(self, node: int, groups: Sequence[int]) -> None:
         """Notify groups that their messages to the node may have been lost."""
 
-    def wake(self, groups: Sequence[int]) -> None:
-        """Resume heartbeats and timers in these idle Raft groups."""
+    def wake(self, node: int, groups: Sequence[int]) -> None:
+        """Resume heartbeats and timers in these idle Raft groups, on which the node disagrees."""
 
     def handle_request(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         """Dispatch an incoming request to its channel's handler."""
@@ -296,7 +296,7 @@ class PeerLink(Actor):
             groups = self._heartbeats.receive(heartbeat)
             if groups:
                 owner.counters.mismatches += 1
-                owner.wake(groups)
+                owner.wake(self.node, groups)
         owner.counters.messages_received += len(batch)
         for group, message in batch:
             owner.deliver(self.node, group, message)

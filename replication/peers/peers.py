@@ -35,7 +35,8 @@ from replication.peers.protocol import (
     read_hello,
 )
 from replication.peers.settings import PeerSettings
-from replication.raft.messages import Message
+from replication.peers.withdrawal import FOLLOWED_GROUP, passes
+from replication.raft.messages import Append, Message
 from replication.runtime.actor import Host, MailboxFull, Promise, rejected
 from replication.runtime.environment import Buffer, Environment, Stream, TlsRequired
 
@@ -83,6 +84,10 @@ class Peers:
         """Callbacks invoked with (node, up) as soon as a node comes up or goes down."""
         self.refusals: dict[int, str] = {}
         """Latest handshake refusal message for each node, cleared when the node connects."""
+        self.withdrawn: set[int] = set()
+        """Nodes, possibly including this one, that Raft groups treat as down because their disks hang."""
+        self.drops_entries = False
+        """Whether to drop appends because the disk cannot take them. Their leaders send them again."""
         self._key = key
         self._host = host
         self._links: dict[int, PeerLink] = {}
@@ -95,6 +100,9 @@ class Peers:
         self._quiesced_by_group: dict[int, list[QuiescedGroups]] = {}  # group -> the sets that contain it
         self._campaigns = CampaignScheduler(
             host, CampaignLimiter(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS)
+        )
+        self._wakes = CampaignScheduler(
+            host, CampaignLimiter(self.settings.wakes_max, self.settings.wake_ms * NS_PER_MS)
         )
         self._listeners: list[trio.abc.Listener[Stream]] = []
         self._accepting = trio.CancelScope()
@@ -124,6 +132,7 @@ class Peers:
             self._links.pop(node).stop()
         self._events.stop()
         self._campaigns.stop()
+        self._wakes.stop()
 
     # nodes
 
@@ -156,6 +165,21 @@ class Peers:
         link = self._links.get(node_id)
         return link is None or link.has_exited
 
+    @property
+    def has_withdrawn(self) -> bool:
+        return self.identity.node_id in self.withdrawn
+
+    def set_withdrawn(self, node: int, withdrawn: bool) -> None:
+        """Take this node or a peer out of replication, or back in. See withdrawal.py."""
+        before = {each: self._replicates_with(each) for each in self._links}
+        (self.withdrawn.add if withdrawn else self.withdrawn.discard)(node)
+        for each, replicated in before.items():
+            if self._replicates_with(each) != replicated:
+                self._events.node_changed(each, not replicated)
+
+    def _replicates_with(self, node: int) -> bool:
+        return self.is_up(node) and node not in self.withdrawn and not self.has_withdrawn
+
     def nodes_up(self) -> list[int]:
         """Return the sorted ids of the live peers, excluding this node."""
         return sorted(node for node, link in self._links.items() if link.up)
@@ -181,8 +205,8 @@ class Peers:
     def add(self, member: GroupMember) -> None:
         """Register a replica to receive its group's messages, and tell it which nodes are down."""
         self._members[member.group] = member
-        for node, link in self._links.items():
-            if not link.up:
+        for node in self._links:
+            if not self._replicates_with(node):
                 member.node_down(node)
 
     def remove(self, group: int) -> None:
@@ -190,11 +214,14 @@ class Peers:
         self._members.pop(group, None)
         self.on_woken(group)
         self.end_campaign(group)
+        self.end_wake(group)
 
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Queue a Raft message for the group's replica on a node. Delivery is best effort."""
         link = self._links.get(node_id)
-        if link is None:
+        if link is None or (
+            self.withdrawn and not passes(self.withdrawn, self.identity.node_id, node_id, group_id, message)
+        ):
             self.counters.dropped_down += 1
         else:
             link.send(group_id, message)
@@ -219,18 +246,25 @@ class Peers:
         for quiesced in self._quiesced_by_group.pop(group, ()):
             quiesced.discard(group)
 
-    def may_campaign(self, group: int, on_granted: Callable[[], None]) -> bool:
+    def may_campaign(self, group: int, on_granted: Callable[[], None], urgent: bool = False) -> bool:
         """Return whether the group may start an election now. If too many are running, call `on_granted` later.
 
         The election counts against the limit until `end_campaign` is called or `campaign_ms` has passed.
         """
-        granted = self._campaigns.may_start(group, on_granted)
+        granted = self._campaigns.may_start(group, on_granted, urgent)
         self.counters.campaigns += granted
         return granted
 
     def end_campaign(self, group: int) -> None:
         """Stop counting the group against the node's limit on concurrent elections."""
         self._campaigns.release(group)
+
+    def may_wake(self, group: int, on_granted: Callable[[], None]) -> bool:
+        """Like `may_campaign`, for an idle group that has to check on its other replicas."""
+        return self._wakes.may_start(group, on_granted)
+
+    def end_wake(self, group: int) -> None:
+        self._wakes.release(group)
 
     # channels
 
@@ -276,7 +310,9 @@ class Peers:
         self.incarnations[node] = incarnation
 
     def node_changed(self, node: int, up: bool) -> None:
-        self._events.node_changed(node, up)
+        self.withdrawn.discard(node)  # the node reports its state on each new connection
+        if not (up and self.has_withdrawn):
+            self._events.node_changed(node, up)
         for callback in self.on_node:
             callback(node, up)
 
@@ -284,6 +320,10 @@ class Peers:
         member = self._members.get(group)
         if member is None:
             self.counters.unknown_group += 1
+            return
+        if self.withdrawn and not passes(self.withdrawn, node, self.identity.node_id, group, message):
+            return
+        if self.drops_entries and type(message) is Append and group != FOLLOWED_GROUP:
             return
         try:
             member.receive(node, message)
@@ -293,8 +333,9 @@ class Peers:
     def unreachable(self, node: int, groups: Sequence[int]) -> None:
         self._events.unreachable(node, groups)
 
-    def wake(self, groups: Sequence[int]) -> None:
-        self._events.wake(groups)
+    def wake(self, node: int, groups: Sequence[int]) -> None:
+        if self._replicates_with(node):
+            self._events.wake(groups)
 
     def handle_request(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         handler = self._handlers.get(channel)

@@ -50,9 +50,13 @@ class PeerSettings:
     """Maximum total payload of the RPCs in flight per peer and direction. Must exceed the largest message."""
     payload_bytes_max: int = 72 * MEBIBYTE
     """Maximum payload of one request or response. Fits the largest record plus overhead."""
-    campaigns_max: int = 256
-    """Maximum Raft groups on this node that may campaign at once."""
-    campaign_ms: int = 3_000
+    campaigns_max: int = 16
+    """Maximum Raft groups on this node that may campaign at once. As many more may if clients wait for them."""
+    campaign_ms: int = 1_000
     """Time after which an unfinished election stops counting against `campaigns_max`."""
+    wakes_max: int = 32
+    """Maximum idle Raft groups that are awake at once only to check on their followers."""
+    wake_ms: int = 5_000
+    """Time after which a group that is still awake stops counting against `wakes_max`."""
     mismatch_beats: int = 5
     """Heartbeats for which two nodes must disagree about which Raft groups are idle before waking those groups."""

@@ -47,6 +47,8 @@ R = TypeVar("R")
 
 RETRY_AFTER_MS = 100
 """Retry delay suggested when a proposal or read is rejected with Overloaded."""
+HELD_MESSAGES_MAX = 1_024
+"""Messages that may wait for a write. Only a hung disk collects more, from retries, and those are dropped."""
 
 
 def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenate[Any, int, P], R]:
@@ -255,6 +257,8 @@ class RaftCore:
         if self.role is Role.FENCED or message.target != self.replica:
             return
         if self.asleep and not (message.term == self.term and isinstance(message, _KEEPS_QUIESCED)):
+            if message.source != self.leader:
+                quiescence.wake_leader(self)
             quiescence.wake(self, now_ns)
         if message.term > self.term:
             if not elections.on_higher_term(self, now_ns, message):
@@ -404,16 +408,16 @@ class RaftCore:
     def node_up(self, now_ns: int, node: int) -> None:
         """Record that a node is reachable again, and probe its replicas if leading."""
         self.down.pop(node, None)
-        if self.role is Role.LEADER:
-            quiescence.mark_active(self, now_ns)
-            for progress in self.progress.values():
-                if progress.node == node:
-                    leader.probe_now(self, progress)
+        for progress in self.progress.values():
+            if progress.node == node:
+                quiescence.mark_active(self, now_ns)
+                leader.probe_now(self, progress)
 
     @_input
     def wake(self, now_ns: int) -> None:
         """Restart the timers and heartbeats of a replica that paused them because its group was idle."""
         if self.asleep:
+            quiescence.wake_leader(self)
             quiescence.wake(self, now_ns)
 
     @_input
@@ -475,10 +479,10 @@ class RaftCore:
 
     def send_durable(self, message: Message) -> None:
         """Send a message once all writes issued so far are durable."""
-        if self._pending_writes:
-            self.held.append((self.io, message))
-        else:
+        if not self._pending_writes:
             self._output.messages.append(message)
+        elif len(self.held) < HELD_MESSAGES_MAX:
+            self.held.append((self.io, message))
 
     def write(self, entries: Sequence[Entry] = ()) -> None:
         """Append entries, together with term and vote if they are not saved yet."""

@@ -75,6 +75,13 @@ def may_campaign(core: RaftCore) -> bool:
     return uncommitted and len(core.memberships) > 1 and core.memberships[-2][1].is_voter(core.replica)
 
 
+def awaits_votes(core: RaftCore) -> bool:
+    """Return whether this replica campaigns and a voter on a live node has yet to respond."""
+    nodes = core.membership.members()
+    voters = (voter for voters in core.membership.voter_sets() for voter in voters)
+    return bool(core.candidate) and any(each not in core.votes and nodes[each] not in core.down for each in voters)
+
+
 def campaign(core: RaftCore, now_ns: int, *, transfer: bool = False) -> None:
     """Start an election with a pre-vote, which is skipped for a leadership transfer."""
     core.leader = 0
@@ -107,6 +114,8 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
     conf_change.resend_removed(core, request)
     granted = _would_vote(core, now_ns, request)
     if request.pre:
+        if granted and core.candidate == "pre" and request.source < core.replica and core.settings.yields:
+            core.candidate = ""  # both would win their pre-votes and then split the vote
         term = request.term if granted else core.term
         core.send(VoteResponse(core.replica, request.source, term, granted, pre=True))
         return

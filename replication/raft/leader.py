@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 THROTTLE_LAG_ENTRIES = 64
 """Catch-up throttling stops when a new replica is fewer than this many entries behind."""
+QUORUM_SLOW_PERIODS = 6
+"""Multiple of `slow_ms` after which a silent follower on a live node has failed, and leaves the quorum."""
 
 
 def become_leader(core: RaftCore, now_ns: int) -> None:
@@ -418,8 +420,8 @@ def is_active(core: RaftCore, now_ns: int, progress: Progress) -> bool:
 
 
 def _quorum_is_active(core: RaftCore, now_ns: int) -> bool:
-    """CheckQuorum. A slow follower counts: stepping down would add an election to the load that delays it."""
-    beats_max = core.settings.slow_ms // core.settings.beat_ms
+    """CheckQuorum. A follower on a live node counts: stepping down would add to the load that delays it."""
+    beats_max = QUORUM_SLOW_PERIODS * core.settings.slow_ms // core.settings.beat_ms
 
     def heard(voter: int) -> bool:
         progress = core.progress.get(voter)

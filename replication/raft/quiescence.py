@@ -1,7 +1,7 @@
 """Quiescence: idle Raft groups stop their heartbeats and timers.
 
 After several idle heartbeats with all live followers caught up, the leader sends Quiesce, and quiesces once they
-all agree. A new message or request wakes the group, as does a node going down or coming back.
+all agree. A new message or request wakes the group, as does losing its leader or quorum, or a member's return.
 
 Quiesced replicas rely on the peer links to detect a failed leader or a lost quorum. Safety does not depend on
 this, because reads and writes still need a quorum.
@@ -61,10 +61,16 @@ def wake(core: RaftCore, now_ns: int) -> None:
         progress.heard_ns = now_ns
 
 
+def wake_leader(core: RaftCore) -> None:
+    """Ask for heartbeats as a follower that wakes. The leader's silence would otherwise start an election."""
+    if core.role is not Role.LEADER and core.leader:
+        core.send(QuiesceResponse(core.replica, core.leader, core.term, core.log.last_index, agreed=False))
+
+
 def node_down(core: RaftCore, now_ns: int, node: int) -> None:
-    """Handle a node failure. A leader rechecks its quorum; a follower that lost its leader campaigns early."""
+    """Handle a node failure. A leader wakes if it lost its quorum; a follower without leader campaigns early."""
     if core.role is Role.LEADER:
-        if core.asleep and any(progress.node == node for progress in core.progress.values()):
+        if core.asleep and not _is_quorum(core, _live_followers(core)):
             wake(core, now_ns)
         return
     if core.leader == 0 or core.membership.members().get(core.leader) != node:
@@ -123,12 +129,16 @@ def _idle(core: RaftCore) -> bool:
     if core.applied_index != last or core.membership_index > core.commit or core.membership.joint:
         return False
     live = _live_followers(core)
-    up = {core.replica, *(progress.replica for progress in live)}
     # Without a quorum the leader's timer must keep running, so that it steps down.
-    return has_quorum(core.membership.voter_sets(), up.__contains__) and all(
+    return _is_quorum(core, live) and all(
         progress.mode is ReplicationMode.REPLICATE and progress.match == last and not progress.damaged
         for progress in live
     )
+
+
+def _is_quorum(core: RaftCore, followers: list[Progress]) -> bool:
+    up = {core.replica, *(progress.replica for progress in followers)}
+    return has_quorum(core.membership.voter_sets(), up.__contains__)
 
 
 def _live_followers(core: RaftCore) -> list[Progress]:

@@ -38,3 +38,5 @@ class RaftSettings:
     """Number of heartbeat intervals without activity after which a group pauses its heartbeats."""
     sleeps: bool = True
     """Whether idle groups quiesce, stopping their heartbeats and timers."""
+    yields: bool = True
+    """Whether a replica abandons its pre-vote when it grants one to a lower replica id."""

@@ -7,6 +7,7 @@ runs deterministically in one event loop.
 
 from __future__ import annotations
 
+import errno
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ T = TypeVar("T")
 
 TIMER_S_MAX = 60
 """Longest single sleep. Event loop timers stop while the machine is suspended, but `Clock` keeps running."""
+DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
+"""Error numbers of a full disk. An exhausted quota counts as one."""
 
 
 class Clock(Protocol):

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 from typing import Literal
 
-from replication.runtime.environment import Disk
+from replication.runtime.environment import DISK_FULL, Disk
 from replication.storage.settings import StorageSettings
 
 BALLAST = "ballast"
@@ -58,5 +57,5 @@ class DiskSpace:
             self._disk.create(BALLAST, size_bytes).close()
             self._has_ballast = True
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in DISK_FULL:
                 raise

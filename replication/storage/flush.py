@@ -8,7 +8,6 @@ deletes the new segments. Entries that are no longer needed are not copied.
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,7 +18,7 @@ import trio
 
 from replication.machine.interface import Checkpoint, Entry, Range, Steps
 from replication.machine.time_slice import TimeSlice
-from replication.runtime.environment import Environment
+from replication.runtime.environment import DISK_FULL, Environment
 from replication.storage import segments
 from replication.storage.damage import Damage
 from replication.storage.log import GroupLog
@@ -140,7 +139,7 @@ class Flusher:
                     await self.flush()
                     self.out_of_space = False
                 except OSError as error:
-                    if error.errno != errno.ENOSPC:
+                    if error.errno not in DISK_FULL:
                         raise self._wal.fail(error)
                     await self._wait_for_space()
             self.idle.set()
@@ -156,7 +155,7 @@ class Flusher:
             await self._write_segments(captured, through, written)
             rows, old = await self._write_snapshots(captured, through)
         except OSError as error:
-            if error.errno == errno.ENOSPC:
+            if error.errno in DISK_FULL:
                 for number in written:
                     self._segment_files.files.pop(number, None)
                     self._segment_files.fresh.pop(number, None)

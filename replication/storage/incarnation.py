@@ -7,12 +7,11 @@ which also increases at every start.
 
 from __future__ import annotations
 
-import errno
 from contextlib import closing
 from struct import Struct
 
 from replication.runtime.crc import crc32c
-from replication.runtime.environment import Disk, File
+from replication.runtime.environment import DISK_FULL, Disk, File
 from replication.storage.wal_format import SECTOR_BYTES
 
 NAME = "life"
@@ -33,7 +32,7 @@ def next_incarnation(disk: Disk, log_file: int) -> tuple[int, int]:
         try:
             file = disk.create(NAME, 2 * SECTOR_BYTES)
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in DISK_FULL:
                 raise
             return log_file, 0
         disk.sync_folder("")

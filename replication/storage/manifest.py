@@ -8,7 +8,6 @@ manifest holds no data: it is overwritten in place, and rebuilt from the directo
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -19,7 +18,7 @@ import cbor2
 import trio
 
 from replication.runtime.crc import crc32c
-from replication.runtime.environment import Disk, Environment
+from replication.runtime.environment import DISK_FULL, Disk, Environment
 from replication.storage.damage import newer_format
 from replication.storage.wal_format import FORMAT_VERSION, align
 
@@ -90,7 +89,7 @@ def _write(disk: Disk, manifest: Manifest) -> bool:
             file.pwrite([data], 0)
             file.sync()
     except OSError as error:
-        if error.errno != errno.ENOSPC:
+        if error.errno not in DISK_FULL:
             raise
         if exists:
             disk.unlink(NAME)

@@ -9,14 +9,13 @@ live when it was written, and is rewritten only after most of those die. This bo
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from replication.machine.interface import Entry, Range
 from replication.machine.time_slice import TimeSlice
-from replication.runtime.environment import Environment
+from replication.runtime.environment import DISK_FULL, Environment
 from replication.storage.disk_space import DiskSpace
 from replication.storage.extents import Extent
 from replication.storage.flush import is_needed
@@ -114,7 +113,7 @@ class SegmentCleaner:
                 for number in chosen:
                     del live_bytes[number]
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in DISK_FULL:
                 raise self._fail(error)
 
     # ---- finding dead data

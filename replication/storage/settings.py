@@ -19,6 +19,10 @@ class StorageSettings:
     """Maximum bytes per group commit."""
     wal_files_waiting_max: int = 2
     """Full WAL files that may await flushing before `Store.pressure` becomes "busy"."""
+    wal_backlog_bytes: int = 32 * MEBIBYTE
+    """Bytes waiting for a stalled WAL at which the node accepts no more entries, as leader or as follower."""
+    hung_after_ms: int = 5_000
+    """Time without a completed write after which the disk is hung. It recovers after as long without a stall."""
     seal_after_ms: int = 50
     """Idle time before the WAL writes an empty block that tells recovery all earlier blocks were synced."""
     segment_own_bytes: int = 4 * MEBIBYTE

@@ -10,7 +10,6 @@ same atomic step.
 
 from __future__ import annotations
 
-import errno
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -19,7 +18,7 @@ import trio
 
 from plait.wire.errors import StorageFull
 from replication.machine.interface import Entry, Range
-from replication.runtime.environment import Environment
+from replication.runtime.environment import DISK_FULL, Environment
 from replication.storage.damage import INDEX_UNKNOWN, Damage, InstallRefused, StorageFailed
 from replication.storage.log import GroupLog
 from replication.storage.ranges import overlaps, range_of, within, without
@@ -158,7 +157,7 @@ class SnapshotInstall:
                 await self._coordinator.offload(work)
         except OSError as error:
             self.broken = True
-            if error.errno != errno.ENOSPC:
+            if error.errno not in DISK_FULL:
                 raise self._coordinator.fail(error)
             raise StorageFull("not enough disk space to receive the snapshot; nothing was changed")
 

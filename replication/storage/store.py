@@ -36,6 +36,7 @@ from replication.storage.snapshot_install import InstallCoordinator
 from replication.storage.snapshots import SnapshotFiles
 from replication.storage.wal import Append, Done, Wal
 from replication.storage.wal_format import CREATE, DELETE, encode_control_record
+from replication.storage.watchdog import DiskWatchdog
 
 __all__ = ["Pressure", "StorageFailed", "StorageLocked", "StorageSettings", "StorageStatistics", "Store"]
 
@@ -162,6 +163,7 @@ class Store:
             self._space.release_ballast,
             self._manifest.save,
         )
+        self.watchdog = DiskWatchdog(self._wal, settings)
         self._installs = InstallCoordinator(environment, settings, self._segment_files, self._wal)
         self._flusher = Flusher(
             environment,
@@ -252,7 +254,7 @@ class Store:
 
     @property
     def pressure(self) -> Pressure:
-        """Disk pressure: "busy" when flushing lags, "low" or "critical" when space runs out.
+        """Disk pressure: "busy" when writing or flushing lags, "low" or "critical" when space runs out.
 
         The store does not reject appends under pressure, so admission control must check this first.
         """
@@ -261,7 +263,7 @@ class Store:
         if self._space.pressure != "none":
             return self._space.pressure
         waiting = sum(number not in self._recovered for number in self._flusher.full)
-        return "busy" if waiting > self._settings.wal_files_waiting_max else "none"
+        return "busy" if waiting > self._settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""

@@ -7,18 +7,18 @@ retried: all pending appends fail and `run` raises StorageFailed.
 
 from __future__ import annotations
 
-import errno
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import accumulate
 from typing import Protocol
 
 import structlog
 import trio
 
-from replication.runtime.environment import Buffer, Environment, File
+from replication.runtime.environment import DISK_FULL, Buffer, Environment, File
 from replication.runtime.turn import Stage
 from replication.storage.damage import StorageFailed
 from replication.storage.settings import StorageSettings
@@ -174,6 +174,15 @@ class Wal:
     def number(self) -> int:
         """Number of the current WAL file, or of the first one before `start`."""
         return self._header.number
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a write is queued or in flight."""
+        return self.failed is None and bool(self._pending or self.sync_began_ns)
+
+    def has_queued(self, size_bytes: int) -> bool:
+        """Return whether at least this many bytes wait to be written."""
+        return any(total >= size_bytes for total in accumulate(item.size_bytes for item in self._pending))
 
     def append(self, item: Append) -> None:
         """Queue records for the next group commit. `item.done` is called on the event loop, in append order.
@@ -417,8 +426,9 @@ class Wal:
             self._record_sync(header)
             self._advance(header, ())
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in DISK_FULL:
                 raise
+            self.sync_began_ns = 0
             self._sealed = True  # no data is at risk, and the next file's header also acts as a seal
 
     def fail(self, error: Exception) -> StorageFailed:
@@ -508,7 +518,7 @@ class Wal:
             try:
                 return self._environment.disk.create(name, size_bytes), name
             except OSError as error:
-                if error.errno != errno.ENOSPC:
+                if error.errno not in DISK_FULL:
                     raise
                 self._free_space()
         return self._environment.disk.create(name, min_bytes), name
@@ -520,7 +530,7 @@ class Wal:
             self._spare = await self._environment.tasks.offload("wal-files", partial(self._make_spare, name))
             self.disk_full = False
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in DISK_FULL:
                 raise self.fail(error)
             self.disk_full = True  # admission rejects new work; the writer tries again when it needs the file
             self.on_disk_full()

@@ -67,6 +67,7 @@ class World:
         self.random = random
         self.internet = Internet(Random(random.getrandbits(64)))
         self.nodes: dict[int, Node] = {}
+        self.disks: dict[int, SimDisk] = {}
         self._nursery = nursery
 
     async def start(self) -> None:
@@ -79,7 +80,7 @@ class World:
 
     async def _open(self, node_id: int) -> None:
         network = self.internet.network(HOSTS[node_id])
-        disk = SimDisk(Random(self.random.getrandbits(64)))
+        disk = self.disks[node_id] = SimDisk(Random(self.random.getrandbits(64)))
         world = sim_environment(self._nursery, self.random.getrandbits(64), disk, network=network)
         settings = NodeSettings(
             name=HOSTS[node_id],
@@ -92,15 +93,15 @@ class World:
         await gateway.start()
         self._nursery.start_soon(gateway.run)
 
-    def client(self) -> plait.connect:
-        """An SDK client that reaches every node."""
+    def client(self, node_id: int = 0) -> plait.connect:
+        """An SDK client of one node, or by default of every node."""
         network = self.internet.network(CLIENT)
 
         async def connect(host: str, port: int) -> ClientStream:
             return ClientStream(await network.connect(host, port))
 
         outside = Outside(connect, Random(self.random.getrandbits(64)), lambda: round(trio.current_time() * 1e3))
-        return plait.connect(ADDRESSES, outside=outside)
+        return plait.connect(f"{HOSTS[node_id]}:{NATIVE_PORT}" if node_id else ADDRESSES, outside=outside)
 
     def leader(self, name: str) -> int:
         """Return the leader of the first partition with the highest term."""

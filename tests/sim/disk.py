@@ -104,6 +104,9 @@ class SimDisk:
         """Called before each operation: to take a `copy()` there, or to crash."""
         self.latency_ns: Callable[[Operation], int] = lambda _: 0
         """Latency of an operation. Simulated threads collect it with `take_cost_ns()`."""
+        self.hung = False
+        """While set, a simulated thread that has changed or synced anything does not return."""
+        self.changes = 0
         self._cost_ns = 0
         self._syncs: dict[int, int] = {}  # of each inode, counted from its first write that went astray
         self._astray: list[tuple[Inode, int, bytes, int]] = []  # (inode, position, data, its syncs then)
@@ -298,6 +301,7 @@ class SimDisk:
         if self.dead:
             raise CrashHere
         self.operations += 1
+        self.changes += kind not in (OperationKind.READ, OperationKind.OPEN, OperationKind.LIST)
         operation = Operation(self.operations, kind, name, position, size_bytes)
         if self._traced:
             self._trace.update(f"{kind.value} {name} {position} {size_bytes}\n".encode())

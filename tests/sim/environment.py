@@ -27,6 +27,7 @@ EPOCH_MS = 1_700_000_000_000
 """Wall time at the start of a simulation, milliseconds since 1970."""
 THREAD_DELAY_NS_MAX = 200_000
 """Longest wait for a thread to be scheduled, on the way there and again on the way back."""
+HUNG_POLL_NS = 50_000_000
 
 
 class SimClock:
@@ -93,10 +94,13 @@ class SimTasks:
             late = self._random.random() < 0.5  # the work is done at the end of its time, or at the beginning
             if late:
                 await self._delay(0)
+            changes = self._disk.changes
             try:
                 return work()
             finally:
-                cost_ns = self._disk.take_cost_ns()
+                cost_ns, changed = self._disk.take_cost_ns(), self._disk.changes != changes
+                while changed and self._disk.hung and not self._disk.dead:
+                    await self._delay(HUNG_POLL_NS)
                 if cost_ns or not late:
                     await self._delay(cost_ns)
                 if self._disk.dead:

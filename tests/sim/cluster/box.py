@@ -98,6 +98,7 @@ class Box:
     def heal(self) -> None:
         """Nothing goes wrong any more."""
         self.disk.faults = PlannedFaults()
+        self.disk.hung = False
         self.make_room()
         self.speed_up()
         self.world.gate.resume(self.name)

@@ -51,6 +51,7 @@ class Nemesis:
             "no space": self._no_space,
             "full disk": self._full_disk,
             "slow disk": self._slow_disk,
+            "hung disk": self._hung_disk,
             "clock rate": self._clock_rate,
             "wall jump": self._wall_jump,
             "rot": self._rot,
@@ -258,6 +259,12 @@ class Nemesis:
         slow_ns = random.choice((20, 100, 600)) * 1_000_000
         box.slow_down(slow_ns)
         self._after(fault, box.speed_up)
+        return True
+
+    def _hung_disk(self, fault: PlannedFault, random: Random) -> bool:
+        disk = self._victim(fault).disk
+        disk.hung = True
+        self._after(fault, lambda: setattr(disk, "hung", False))
         return True
 
     def _rot(self, fault: PlannedFault, random: Random) -> bool:

@@ -136,6 +136,7 @@ LONG_MS: Mapping[str, tuple[int, int]] = {
     "no space": (10, 800),
     "full disk": (200, 1_500),
     "slow disk": (200, 2_000),
+    "hung disk": (600, 4_000),
     "clock rate": (200, 3_000),
     "wall jump": (0, 0),
     "rot": (50, 800),

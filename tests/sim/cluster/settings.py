@@ -43,6 +43,8 @@ def settings_of(shape: Shape) -> Settings:
     storage = StorageSettings(
         wal_file_bytes=shape.wal_file_bytes,
         wal_write_bytes=16_384,
+        wal_backlog_bytes=8_192,
+        hung_after_ms=1_000,
         segment_own_bytes=shape.segment_own_bytes,
         segment_index_bytes=2_048,
         compact_below_percent=60,

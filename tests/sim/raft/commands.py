@@ -146,7 +146,7 @@ def nodes(player: Player, number: str, *pairs: str) -> None:
     """Voters 1 to N begin a group."""
     if player.begun:
         raise Misspelt("a script is about one group")
-    settings = {"sleeps": 0, "slow_ms": 0, **_settings(pairs)}
+    settings = {"sleeps": 0, "slow_ms": 0, "yields": 0, **_settings(pairs)}
     cache = settings.pop("cache", 1 << 30)
     player.cluster = cluster = Scripted(RaftSettings(**settings))  # type: ignore[arg-type]  # 0 and 1 are bools
     cluster.quiet += 1

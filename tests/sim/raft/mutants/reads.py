@@ -100,9 +100,9 @@ MUTANTS = (
             edit(
                 RaftCore._on_message,
                 (
-                    "            quiescence.wake(self, now_ns)\n",
+                    "            if message.source != self.leader:\n",
                     "            if isinstance(message, VoteRequest):\n                return\n"
-                    "            quiescence.wake(self, now_ns)\n",
+                    "            if message.source != self.leader:\n",
                 ),
             ),
         ),
@@ -128,7 +128,7 @@ MUTANTS = (
         (
             edit(
                 RaftCore.node_up,
-                ("if self.role is Role.LEADER:", "if self.role is Role.LEADER and not self.asleep:"),
+                ("if progress.node == node:", "if progress.node == node and not self.asleep:"),
             ),
         ),
     ),

@@ -26,6 +26,8 @@ class Links:
         self.on_node: list[Any] = []
         self.told: list[tuple[int, list[Any], Promise[ReceivedResponse]]] = []
         self.handler: Any = None
+        self.withdrawn: set[int] = set()
+        self.has_withdrawn = False
 
     def serve(self, channel: str, handler: Any) -> None:
         self.handler = handler

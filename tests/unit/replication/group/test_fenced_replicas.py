@@ -27,6 +27,8 @@ THREE = Membership({1: 1, 2: 2, 3: 3})
 class Links:
     """Links to nodes that hear nothing, and the places of those that campaign."""
 
+    has_withdrawn = False
+
     def __init__(self) -> None:
         self.places: set[int] = set()
         self.campaigned = trio.Event()
@@ -43,7 +45,7 @@ class Links:
     def on_woken(self, group: int) -> None:
         """See Links."""
 
-    def may_campaign(self, group: int, turn: Callable[[], None]) -> bool:
+    def may_campaign(self, group: int, turn: Callable[[], None], urgent: bool) -> bool:
         self.places.add(group)
         self.campaigned.set()
         return True

@@ -1,0 +1,47 @@
+"""Detects a hung disk from the progress of the write-ahead log (WAL)."""
+
+from __future__ import annotations
+
+import structlog
+
+from replication.storage.settings import StorageSettings
+from replication.storage.wal import Wal
+
+NS_PER_MS = 1_000_000
+STALL_MS = 500
+"""Time without a completed sync after which the WAL is stalled. Also the most that one sample adds to that time,
+because a pause of this process says nothing about the disk.
+"""
+
+_logger = structlog.get_logger("plait.storage")
+
+
+class DiskWatchdog:
+    def __init__(self, wal: Wal, settings: StorageSettings) -> None:
+        self._wal = wal
+        self._settings = settings
+        self._blocks = 0
+        self._sampled_ns = 0
+        self._recovered_ns = 0  # when a hung disk counts as healthy again
+        self.waited_ms = 0
+        """How long writes have waited without any of them completing."""
+        self.hung = False
+        self.backlogged = False
+        """Whether the WAL is stalled with so much data in memory that the node must accept no more."""
+
+    def sample(self, now_ns: int) -> None:
+        """Update the state. Call this several times per second."""
+        wal, settings = self._wal, self._settings
+        elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
+        self.waited_ms = self.waited_ms + elapsed_ms if wal.has_work and wal.blocks_written == self._blocks else 0
+        self._blocks, self._sampled_ns = wal.blocks_written, now_ns
+        stalled = self.waited_ms >= STALL_MS
+        self.backlogged = stalled and (self.backlogged or wal.has_queued(settings.wal_backlog_bytes))
+        if stalled:
+            self._recovered_ns = now_ns + settings.hung_after_ms * NS_PER_MS
+        if not self.hung and self.waited_ms >= settings.hung_after_ms:
+            self.hung = True
+            _logger.error("disk is hung", waited_ms=self.waited_ms)
+        elif self.hung and now_ns >= self._recovered_ns:
+            self.hung = False
+            _logger.info("disk responds again")
