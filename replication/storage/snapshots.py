@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from struct import Struct
@@ -37,6 +37,11 @@ CARRY_BELOW_BYTES = 64 * 1024
 """An old snapshot file is merged into the next one if less than this much of its data is still current."""
 CARRY_BELOW_PERCENT = 25
 """An old snapshot file is merged into the next one if less than this share of it is still current."""
+AHEAD_STATE_BYTES_MAX = 16 << 10
+"""Largest state that is read together with the others in its file."""
+AHEAD_BYTES_MAX = 64 << 20
+"""Total size of such states."""
+AHEAD_CHUNK_BYTES = 256 << 10
 READ_TRIES = 2
 """Attempts to read a snapshot state before its group is marked as damaged."""
 
@@ -115,6 +120,9 @@ class SnapshotFiles:
         """Numbers of the snapshot files whose table of contents is damaged. They are not deleted."""
         self.retired: Sequence[int] = ()
         """Files that the last flush made obsolete. They may still be on disk."""
+        self._unread: set[int] = set()  # files from before the start, whose small states were not read ahead yet
+        self._ahead: dict[int, tuple[SnapshotRow, bytes]] = {}  # by group, until it is read
+        self._ahead_bytes = 0  # all that was ever read ahead
 
     @property
     def flushed_through(self) -> int:
@@ -135,14 +143,46 @@ class SnapshotFiles:
             file.close()
         rows = decode_rows(directory, header.rows, number)
         self._add_rows(number, rows[: header.rows], size_bytes)
+        self._unread.add(number)
         for later in rows[header.rows :]:
             row = self.newest.get(later.group)
             if row is not None and (row.index, row.hard_state) == (later.index, later.hard_state):
                 row.extend(later)
 
     async def read(self, row: SnapshotRow) -> bytes | None:
-        """Read a group's state in a thread. Return None if it is damaged."""
+        """Read a group's state in a thread. Return None if it is damaged.
+
+        The first read from a file also fetches its other small states, because a starting node needs them all.
+        """
+        if row.number in self._unread:
+            self._unread.remove(row.number)
+            await self._read_ahead(row.number)
+        ahead = self._ahead.pop(row.group, None)
+        if ahead is not None and ahead[0] is row:
+            return ahead[1]
         return await self._tasks.offload("segments", partial(self.read_state, row))
+
+    async def _read_ahead(self, number: int) -> None:
+        rows: list[SnapshotRow] = []
+        for row in self.files.get(number, {}).values():
+            is_small = 0 < row.state_bytes <= AHEAD_STATE_BYTES_MAX
+            if is_small and self.newest.get(row.group) is row and self._ahead_bytes < AHEAD_BYTES_MAX:
+                self._ahead_bytes += row.state_bytes
+                rows.append(row)
+        if len(rows) > 1:
+            self._ahead |= await self._tasks.offload("segments", partial(self._read_states, number, rows))
+
+    def _read_states(self, number: int, rows: list[SnapshotRow]) -> dict[int, tuple[SnapshotRow, bytes]]:
+        """Read the states of rows in file order (blocking). `read_state` deals with those that fail here."""
+        found, start, chunk = {}, 0, b""
+        with suppress(OSError), closing(self._disk.open(file_name(number))) as file:
+            for row in rows:
+                if row.state_position + row.state_bytes > start + len(chunk):
+                    start, chunk = row.state_position, file.pread(AHEAD_CHUNK_BYTES, row.state_position)
+                state = chunk[row.state_position - start : row.state_position - start + row.state_bytes]
+                if len(state) == row.state_bytes and crc32c(state) == row.state_crc:
+                    found[row.group] = row, state
+        return found
 
     def plan_carry_over(self) -> tuple[list[SnapshotRow], list[int]]:
         """Return the group snapshots to copy into the next file, and the old files that can then be deleted."""
