@@ -94,6 +94,7 @@ class AttributeIndex:
 
     def add(self, attrs: RecordAttributes) -> None:
         """Index newly stored records, in ascending offset order. The caller adds delayed ones to `schedule`."""
+        assert self is not NO_ATTRIBUTES, "the empty index is shared"
         first, last = attrs.first, attrs.last
         if attrs.priority or attrs.group:
             ordering = Ordering(attrs.priority, attrs.group) if attrs.group else UNGROUPED[attrs.priority]
@@ -244,6 +245,10 @@ class AttributeIndex:
             if number % STEP_ITEMS == 0:
                 yield
         return index
+
+
+NO_ATTRIBUTES = AttributeIndex()
+"""Shared by the subscriptions that never had a record with attributes. See `InflightWindow.own_attributes`."""
 
 
 def _snapshot(ordering: FrozenRuns[Ordering], others: list[Steps[bytes]]) -> Steps[list[Any]]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from node.delivery.attributes import AttributeIndex
+from node.delivery.attributes import NO_ATTRIBUTES, AttributeIndex
 from node.delivery.lease_index import Lease, LeaseIndex
 from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.priority_queue import ReadyQueue
@@ -85,11 +85,17 @@ class InflightWindow:
         """
         self.cancelled: dict[str, None] = {}
         """Consumers that were cancelled and still hold records. Replicated in the partition's snapshot."""
-        self.attributes = AttributeIndex()
+        self.attributes = NO_ATTRIBUTES
         self.states: RunMap[RecordState] = RunMap()
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
         self.reserved = RangeSet()
         self._reset_indexes()
+
+    def own_attributes(self) -> AttributeIndex:
+        """Return `attributes` for adding to it."""
+        if self.attributes is NO_ATTRIBUTES:
+            self.attributes = AttributeIndex()
+        return self.attributes
 
     def _reset_indexes(self) -> None:
         self.counts = [0] * KINDS  # record count by state kind

@@ -6,7 +6,7 @@ from array import array
 from collections.abc import Sequence
 from typing import Any
 
-from node.delivery.attributes import AttributeIndex
+from node.delivery.attributes import NO_ATTRIBUTES, AttributeIndex
 from node.delivery.inflight_window import WINDOW_RANGES_MAX
 from node.delivery.record_state import RecordState, Rules
 from node.delivery.subscription import SharedSubscription
@@ -69,7 +69,7 @@ def restore_subscription(
     subscription = SharedSubscription(end)
     subscription.window.filtered_until = filtered_until
     if extras:
-        subscription.window.attributes = yield from AttributeIndex.restored(extras[0])
+        subscription.window.attributes = (yield from AttributeIndex.restored(extras[0])) or NO_ATTRIBUTES
         subscription.rules = Rules(*extras[1])
     table: list[RecordState] = []
     for state in unpack_rows(states):

@@ -145,7 +145,7 @@ class SharedSubscription:
         if delayed or attrs.priority or attrs.group or attrs.expires_at_ms or attrs.size_bytes:
             window.fill_to(first)
             window.end = last + 1
-            window.attributes.add(attrs)
+            window.own_attributes().add(attrs)
             if delayed:
                 window.attributes.schedule.add(first, last, attrs.deliver_at_ms)
             if delayed or attrs.group or last >= window.filtered_until:

@@ -26,7 +26,7 @@ def lock_published(
     window.fill_to(first)
     window.end = last + 1
     for attrs in attributes:
-        window.attributes.add(attrs)
+        window.own_attributes().add(attrs)
         window.attributes.expiry.suspend(attrs.first, attrs.last)
     window.enter(first, last, PUBLISHING)
 
@@ -41,7 +41,7 @@ def commit_published(
             continue
         window.leave(low, high, state)
         if deliver_at_ms > log_time_ms:
-            window.attributes.schedule.add(low, high, deliver_at_ms)
+            window.own_attributes().schedule.add(low, high, deliver_at_ms)
             window.enter(low, high, SCHEDULED)
         else:
             window.enter(low, high, UNDELIVERED)

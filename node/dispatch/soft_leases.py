@@ -65,6 +65,20 @@ class SoftLease:
 class SoftLeases:
     """Tracks one partition's soft leases, which exist only in the leader's memory and are not replicated."""
 
+    __slots__ = (
+        "_deliver_lease",
+        "_held",
+        "_last_check_id",
+        "_last_id",
+        "_now_ms",
+        "_others",
+        "_ranges",
+        "_unconfirmed",
+        "_writing",
+        "due_ms",
+        "entry",
+    )
+
     def __init__(self, deliver_lease: DeliverLease) -> None:
         self._deliver_lease = deliver_lease
         self._held: dict[int, SoftLease] = {}  # by lease id

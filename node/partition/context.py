@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -102,28 +101,38 @@ class PartitionContext:
     discard_log: DiscardLog = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""
+    # Every partition keeps these methods, so they are bound only once.
+    has_spare_memory: Callable[[], bool] = field(init=False)
+    count_full_window: Callable[[], None] = field(init=False)
+    allows_large_windows: Callable[[], bool] = field(init=False)
+    dead_letters_may_be_dropped: Callable[[int], bool] = field(init=False)
 
     def __post_init__(self) -> None:
         self.validator = BatchValidator(self.tasks)
         self.discard_log = DiscardLog(self.host)
+        self.has_spare_memory, self.count_full_window = self._has_spare_memory, self._count_full_window
+        self.allows_large_windows = self._allows_large_windows
+        self.dead_letters_may_be_dropped = self._dead_letters_may_be_dropped
 
     def for_partition(self, partition: Actor) -> PartitionContext:
         """Return a copy whose background tasks belong to `partition`."""
-        own = copy(self)
+        own = object.__new__(PartitionContext)  # `copy` takes several times as long
+        for name in self.__slots__:
+            setattr(own, name, getattr(self, name))
         own.tasks = ActorTasks(partition, self.tasks)
         return own
 
-    def has_spare_memory(self) -> bool:
+    def _has_spare_memory(self) -> bool:
         return self.pressure.memory_percent <= MEMORY_TIGHT_PERCENT
 
-    def count_full_window(self) -> None:
+    def _count_full_window(self) -> None:
         self.pressure.limits_reached.update([WINDOW_LIMIT])
 
-    def allows_large_windows(self) -> bool:
+    def _allows_large_windows(self) -> bool:
         """Return whether subscriptions may have LARGE_WINDOW_MAX messages in flight."""
         return self.pressure.memory_percent < 100 and self.features() >= PARITY_FEATURE
 
-    def dead_letters_may_be_dropped(self, group: int) -> bool:
+    def _dead_letters_may_be_dropped(self, group: int) -> bool:
         """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""
         router = self.dead_letter_router
         source = self.topic(router.queue_name(group)) if router is not None else None

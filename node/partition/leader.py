@@ -85,6 +85,25 @@ class LeaderReplica(Protocol):
 class PartitionLeader:
     """Serves a partition's clients for one Raft term."""
 
+    __slots__ = (
+        "_context",
+        "_dispatcher",
+        "_expiry",
+        "_fetches",
+        "_lifecycle",
+        "_orphans",
+        "_policy",
+        "_publishes",
+        "_queue_retention",
+        "_receives",
+        "_replica",
+        "_retention",
+        "_state",
+        "_stopped",
+        "_term",
+        "proposals",
+    )
+
     def __init__(self, replica: LeaderReplica, context: PartitionContext, term: int) -> None:
         self._replica = replica
         self._context = context

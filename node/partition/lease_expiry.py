@@ -24,6 +24,18 @@ EVICTION_WAIT_MS = 1_000
 class LeaseExpiry:
     """Proposes the commands that end leases, during one term."""
 
+    __slots__ = (
+        "_awaits_eviction",
+        "_context",
+        "_dispatcher",
+        "_due_in_flight",
+        "_needs_retry",
+        "_partition_count",
+        "_proposals",
+        "_schedule_retry",
+        "_state",
+    )
+
     def __init__(
         self,
         context: PartitionContext,

@@ -25,6 +25,19 @@ from replication.storage.log import GroupLog
 class Movers:
     """The tasks that move a queue partition's records to its dead-letter queue, or back to their source queues."""
 
+    __slots__ = (
+        "_context",
+        "_dead_letters",
+        "_exchange",
+        "_log",
+        "_origin",
+        "_post",
+        "_redrive",
+        "_state",
+        "_term",
+        "_traffic",
+    )
+
     def __init__(
         self,
         context: PartitionContext,

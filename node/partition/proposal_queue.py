@@ -26,6 +26,18 @@ _logger = structlog.get_logger("plait.partition")
 class ProposalQueue:
     """The proposals of one term that have not been applied yet."""
 
+    __slots__ = (
+        "_context",
+        "_import_end",
+        "_name",
+        "_publishes",
+        "_soft",
+        "_state",
+        "_term",
+        "commands",
+        "in_flight",
+    )
+
     def __init__(
         self,
         name: str,

@@ -45,6 +45,27 @@ DEAD_LETTER_POLL_MS = 250
 class QueueLifecycle:
     """Enforces consumer exclusivity and deletes an unused queue. Active only on a queue's first partition."""
 
+    __slots__ = (
+        "_attaching",
+        "_auto_delete",
+        "_cancelled_ms",
+        "_clock",
+        "_context",
+        "_deleting",
+        "_drained_ms",
+        "_expires_ms",
+        "_has_dead_letter_queue",
+        "_idle_check_in_flight",
+        "_is_first_partition",
+        "_keep_until_ms",
+        "_reattach_deadline_ns",
+        "_reschedule",
+        "_state",
+        "_term",
+        "_term_start_ms",
+        "_topic",
+    )
+
     def __init__(
         self,
         topic: Topic,

@@ -105,6 +105,19 @@ class DecodedBatch:
 class RecordCache:
     """Reads records by offset from one partition's log, through an LRU cache of decoded batches."""
 
+    __slots__ = (
+        "_current",
+        "_decoded",
+        "_decoded_bytes",
+        "_invalid",
+        "_log",
+        "_tasks",
+        "_unfinished",
+        "_warm",
+        "_warm_offsets",
+        "_warm_truncations",
+    )
+
     def __init__(self, log: GroupLog, tasks: Tasks | None = None) -> None:
         """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""
         self._log = log
@@ -114,8 +127,8 @@ class RecordCache:
         self._current: DecodedBatch | None = None  # the most recently used batch
         self._unfinished: DecodedBatch | None = None  # the section that was being read at the last `clear`
         self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
-        self._warm: list[Entry] = []
-        self._warm_offsets: list[int] = []
+        self._warm: Sequence[Entry] = ()
+        self._warm_offsets: Sequence[int] = ()
         self._warm_truncations = 0  # the log's truncation count at the read, which may include uncommitted entries
 
     def runs(self, first: int, last: int) -> tuple[list[RecordRun], int]:
@@ -207,7 +220,7 @@ class RecordCache:
         self._unfinished = current if current is not None and current.source is not None else None
         self._decoded.clear()
         self._decoded_bytes, self._current, self._invalid = 0, None, None
-        self._warm, self._warm_offsets = [], []
+        self._warm, self._warm_offsets = (), ()
 
     def _batch(self, offset: int) -> DecodedBatch | None:
         current = self._current

@@ -144,6 +144,10 @@ class OpenTransaction:
         return found
 
 
+_NO_FENCES = Fences()
+"""Shared by the partitions that never took part in a transaction."""
+
+
 class Transactions:
     __slots__ = ("_dedup", "_fences", "_is_queue", "_shared", "aborted", "held", "held_records", "open")
 
@@ -162,7 +166,7 @@ class Transactions:
         """Offsets published by open transactions."""
         self.held_records = 0
         """The number of offsets in `held`."""
-        self._fences = Fences()
+        self._fences = _NO_FENCES
         self._shared = shared
         self._dedup = dedup
 
@@ -246,6 +250,8 @@ class Transactions:
 
         The first call fixes the outcome and closes the transaction to further records and acks.
         """
+        if not self._fences:
+            self._fences = Fences()
         self._fences.end(log_time_ms, producer_id, epoch, until_ms)
         transaction = self.open.get(producer_id)
         if transaction is None or transaction.epoch > epoch:

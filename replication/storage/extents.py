@@ -72,3 +72,7 @@ class Extents:
             if extents[at].first > after_index:
                 return extents[at]
         return None
+
+
+NO_EXTENTS = Extents()
+"""Shared by the logs that have no entries in segments."""

@@ -18,7 +18,7 @@ from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Ra
 from replication.runtime.environment import Buffer
 from replication.storage.damage import Damage, DamageKind, kind_of
 from replication.storage.entry_batch import EntryBatch, encode_entry_batch
-from replication.storage.extents import Extent, Extents
+from replication.storage.extents import NO_EXTENTS, Extent, Extents
 from replication.storage.ranges import overlaps, range_of
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segment_reader import CorruptEntries
@@ -122,7 +122,7 @@ class GroupLog:
         self.repaired: tuple[int, ...] = ()
         """Unreadable segment files whose data a snapshot install has restored for this group."""
         self.tail = Tail()
-        self.extents = Extents()
+        self.extents = NO_EXTENTS
         """Locations of the entries stored in segments."""
         self.truncated_ranges: list[TruncatedRange] = []
         self.live: Sequence[Range] | None = None
@@ -459,7 +459,8 @@ class GroupLog:
     def replace_parts(self, old: Sequence[Part], new: Sequence[Part]) -> None:
         """Replace segment parts that were rewritten or are no longer needed."""
         removed = {part.place for part in old}
-        self.extents = Extents(part for part in self.parts if part.place not in removed)
+        kept = [part for part in self.parts if part.place not in removed]
+        self.extents = Extents(kept) if kept else NO_EXTENTS
         self.install_parts(new)
 
     def install_snapshot(self, row: SnapshotRow) -> None:
@@ -508,7 +509,7 @@ class GroupLog:
         self.damages = [damage if damage.lost else damage.until(index) for damage in remaining]
 
     def _take_parts(self) -> list[Part]:
-        parts, self.extents = self.parts, Extents()
+        parts, self.extents = self.parts, NO_EXTENTS
         return parts
 
     # ---- helpers
