@@ -70,6 +70,7 @@ class Topics:
         """Exclusive queues, keyed by owning connection and then by id."""
         # Topics rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
+        self._last_settings: Settings | None = None
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -172,6 +173,10 @@ class Topics:
         return groups
 
     def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
+        # Most queues are created alike and can share their settings. Equal attributes may differ, as 1 and True.
+        if settings == self._last_settings and not settings.attributes:
+            settings = self._last_settings
+        self._last_settings = settings
         topic = Topic(self._next_topic_id, kind, name, settings, tuple(groups), created_ms)
         self._next_topic_id += 1
         return self._store(topic)
@@ -191,7 +196,7 @@ class Topics:
         for group in topic.groups:
             del self._by_group[group]
 
-    def _store(self, topic: Topic) -> Topic:
+    def _store(self, topic: Topic, encoded: bytes = b"") -> Topic:
         self._topics[topic.topic_id] = topic
         self._by_name[topic.name] = topic
         if topic.kind == "topic" and is_restore_marker(topic.name):
@@ -201,7 +206,7 @@ class Topics:
             self.exclusive.setdefault(name, {})[topic.topic_id] = topic
         for partition, group in enumerate(topic.groups):
             self._by_group[group] = (topic, partition)
-        self._encoded[topic.topic_id] = _encode(topic)
+        self._encoded[topic.topic_id] = encoded or _encode(topic)
         return topic
 
     # Snapshots
@@ -222,9 +227,14 @@ class Topics:
         for index in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
             index.clear()
         self._dead_letters.clear()
+        previous = None
         for each in encoded:
-            topic_id, kind, name, settings, groups, created_ms = cbor2.loads(each)
-            self._store(Topic(topic_id, kind, name, settings_from(kind, settings), tuple(groups), created_ms))
+            topic_id, kind, name, stored, groups, created_ms = cbor2.loads(each)
+            if (kind, stored) != previous or "attributes" in stored:
+                previous, settings = (kind, stored), settings_from(kind, stored)
+                is_current = settings_to_store(settings) == stored  # or an older version wrote it
+            topic = Topic(topic_id, kind, name, settings, tuple(groups), created_ms)
+            self._store(topic, each if is_current else b"")
 
 
 def _encode(topic: Topic) -> bytes:

@@ -74,9 +74,9 @@ class GroupRegistry:
             is_throttled=self._is_throttled,
         )
         self._in_use: dict[int, int] = {}  # log id of the open replica, by group
-        self._replicas: dict[int, dict[int, None]] = {}  # replicas with a local log, by group
+        self._replicas: dict[int, tuple[int, ...]] = {}  # replicas with a local log, by group
         for group, replica in self.stored_replicas():
-            self._replicas.setdefault(group, {})[replica] = None
+            self._replicas[group] = (*self.replicas_of(group), replica)
         self.opened: dict[int, Group] = {}
         """The open replicas, by group id."""
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
@@ -90,7 +90,7 @@ class GroupRegistry:
         number = _log_id(group, replica)
         if self._store.has(number):
             return self._store.log(number)
-        self._replicas.setdefault(group, {})[split_log_id(number)[1]] = None
+        self._replicas[group] = (*self.replicas_of(group), split_log_id(number)[1])
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
@@ -140,7 +140,8 @@ class GroupRegistry:
         number = _log_id(group, replica)
         if self._in_use.get(group) == number:
             self.unregister(group)
-        self._replicas.get(group, {}).pop(split_log_id(number)[1], None)
+        if others := tuple(each for each in self._replicas.pop(group, ()) if each != split_log_id(number)[1]):
+            self._replicas[group] = others
         if self._store.has(number):  # there is no log if the topic was deleted before it was opened
             self._store.delete(number, partial(_on_dropped, group))
 

@@ -140,7 +140,7 @@ class Group(Actor):
         self._apply_deferred = False  # see FOLLOWER_APPLY_NS
         self._checkpointing = False
         self._needs_snapshot = False  # damage prevents applying entries until a snapshot arrives
-        self._transport = GroupTransport(group, links, lambda: self.post(_TICK, always=True))
+        self._transport = GroupTransport(group, links, self._post_tick)
         self._transport.essential = essential
         self._pending = PendingRequests(self.name)
 
@@ -183,6 +183,9 @@ class Group(Actor):
         self._log.fail_over = self._fail_over
         self._log.attach(self)
         self.post(_TICK)
+
+    def _post_tick(self) -> None:
+        self.post(_TICK, always=True)
 
     # ---- state
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import cbor2
 
@@ -64,7 +65,12 @@ class Membership:
 
 def decode_membership(payload: bytes | bytearray | memoryview) -> Membership:
     """Decode the result of `Membership.encode`. Raises ValueError for an unknown format."""
-    decoded = cbor2.loads(bytes(payload))
+    return _decode(bytes(payload))
+
+
+@lru_cache(maxsize=256)  # most groups of a node have the same few memberships, and can share them
+def _decode(payload: bytes) -> Membership:
+    decoded = cbor2.loads(payload)
     if not isinstance(decoded, list) or len(decoded) != 4 or decoded[0] != 1:
         raise NewerVersion("a membership of a version that this node does not know")
     voters, learners, outgoing = (dict(part) for part in decoded[1:])
