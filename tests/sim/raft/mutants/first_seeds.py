@@ -97,6 +97,8 @@ FIRST_SEEDS: dict[str, int] = {
     "compaction uses uncommitted records": 5,
     "what was given up replaces others": 26,
     "replicas stay where they are": 2,
+    "votes go to nodes that are down": 5,
+    "voters ignore racks": 79,
     "batch overtakes a refused one": 1,
     "cancelled consumers not in the snapshot": 2,
     "SQS message received too often": 3,

@@ -144,4 +144,23 @@ MUTANTS = (
         Layer.FLEETS,
         ("join", "node dead", "machine lost", "remove", "more partitions", "other replicas"),
     ),
+    Mutant(
+        "votes go to nodes that are down",
+        (),
+        "Neither the controller nor a group's leader looks at which of the new voters are up.",
+        (
+            edit(ClusterLoad.__init__, ("self.up = set(up)", "self.up = set(self._states)")),
+            edit(Reassigner._step, ("voters == members.voters or self._confirm_majority(group, voters)", "True")),
+        ),
+        Layer.FLEETS,
+        ("remove", "other replicas", "node dead"),
+    ),
+    Mutant(
+        "voters ignore racks",
+        (),
+        "The catalogue keeps its voters although most of them share a rack.",
+        (edit(rebalance._choose_voters, ("taken[racks[node]] if racks.get(node) else 0", "0")),),
+        Layer.FLEETS,
+        ("join",),
+    ),
 )
