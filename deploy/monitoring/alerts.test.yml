@@ -137,6 +137,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'plait_wal_sync_under_way_seconds{job="plait",instance="a"}', values: 10+60x60}
+      - {series: 'plait_wal_sync_under_way_seconds{job="plait",instance="b"}', values: 1x60}
+    alert_rule_test:
+      - alertname: PlaitDiskHung
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, instance: a}
+            exp_annotations:
+              summary: "Writes to the disk of a do not complete."
+              description: "Repair the disk or replace the node. It rejoins replication once the disk responds."
+
+  - interval: 1m
+    input_series:
       - {series: 'plait_memory_percent{job="plait",instance="a"}', values: 95x60}
       - {series: 'plait_memory_percent{job="plait",instance="b"}', values: 80x60}
     alert_rule_test:

@@ -84,6 +84,14 @@ groups:
           summary: "{{ $labels.instance }} refuses publishes because its disk is nearly full."
           description: "Add space, shorten retention or purge a queue."
 
+      - alert: PlaitDiskHung
+        expr: plait_wal_sync_under_way_seconds > 5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes to the disk of {{ $labels.instance }} do not complete."
+          description: "Repair the disk or replace the node. It rejoins replication once the disk responds."
+
       - alert: PlaitMemoryHigh
         expr: plait_memory_percent > 90
         for: 10m

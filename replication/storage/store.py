@@ -76,7 +76,7 @@ class StorageMetrics:
     wal_bytes: int
     wal_sync_ns: int
     wal_sync_in_flight_ns: int
-    """Duration so far of the WAL sync in flight, or 0 if there is none."""
+    """Duration so far of the WAL sync or file rotation in flight, or 0 if there is none."""
     wal_slow_syncs: int
     wal_files_waiting: int
     flushes: int
@@ -276,12 +276,13 @@ class Store:
 
     def metrics(self, now_ns: int) -> StorageMetrics:
         wal = self._wal
+        in_flight_ns = now_ns - wal.sync_began_ns if wal.sync_began_ns else 0
         return StorageMetrics(
             free_bytes=self._space.free_bytes,
             wal_syncs=wal.blocks_written,
             wal_bytes=wal.bytes_written,
             wal_sync_ns=wal.sync_ns,
-            wal_sync_in_flight_ns=now_ns - wal.sync_began_ns if wal.sync_began_ns else 0,
+            wal_sync_in_flight_ns=max(in_flight_ns, self.watchdog.waited_ms * 1_000_000),
             wal_slow_syncs=wal.slow_syncs,
             wal_files_waiting=len(self._flusher.full),
             flushes=self._flusher.flushes,

@@ -1,4 +1,4 @@
-"""Per-node disks that can be made full, slow or read-only, and that outlive the node's process.
+"""Per-node disks that can be made full, slow, hung or read-only, and that outlive the node's process.
 
     loop    ext4 on an in-memory loop device: supports all faults (needs root and Linux)
     folder  a plain directory: supports no faults
@@ -11,7 +11,8 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from random import Random
 
@@ -123,6 +124,18 @@ class Disk:
         if self._real:
             self._unmount()
             self._mount()
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Block all writes. A helper process thaws the disk when its input closes, even if this one is killed."""
+        script = 'trap "" HUP INT TERM; fsfreeze -f "$0" && echo frozen && { read _; fsfreeze -u "$0"; }'
+        command = ["sh", "-c", script, str(self.folder)]
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+        ) as helper:
+            if not helper.stdout.readline():
+                raise OSError(f"fsfreeze cannot freeze {self.folder}")
+            yield
 
     def hold(self, pid: int) -> None:
         """A process whose writes can be slowed down from now on."""

@@ -5,16 +5,18 @@ A fault reserves the nodes that it affects. It raises BoxFailed if a node does n
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from random import Random
 
 import trio
 
+import plait
 from plait.client.client import Client
 from tests.chaos.boxes import Box, BoxFailed
-from tests.chaos.fleet import Fleet
+from tests.chaos.fleet import ASK_S, Fleet
 from tests.chaos.membership_faults import remove_while_down, shrink_while_down
 from tests.chaos.wires import Names, both
 
@@ -31,6 +33,9 @@ CLOCK_STEP_S_MAX = 7_200
 WRONG_START_S = 10 * 86_400
 WRITES_PER_S = (3, 40)
 """Of a slow disk."""
+HUNG_QUEUE = "hung-disk"
+IDLE_QUEUE = "idle"
+IDLE_PARTITIONS = 200
 
 
 class NotNow(Exception):
@@ -70,6 +75,30 @@ async def kill(fleet: Fleet, random: Random) -> None:
             await _pause(random, EARLY_S_MAX, 0.0)
             fleet.kill(box)
         await fleet.bring_back(box)
+
+
+async def kill_with_idle_groups(fleet: Fleet, random: Random) -> None:
+    """SIGKILL while many Raft groups are idle. All of them must serve before the node returns."""
+
+    async def publish_everywhere(client: Client) -> None:
+        queue = await client.queue(IDLE_QUEUE, partitions=IDLE_PARTITIONS, replicas=3)
+        async with queue.producer() as producer:
+            for partition in range(IDLE_PARTITIONS):
+                await producer.send(b"job", partition=partition)
+
+    with taken(fleet, random) as (box,):
+        await fleet.ask(publish_everywhere)
+        await _pause(random, 3.0, 2.0)
+        fleet.kill(box)
+        await _pause(random, 2.0)
+        await fleet.ask(publish_everywhere)
+        await fleet.bring_back(box)
+        await fleet.ask(lambda client: _delete(client, IDLE_QUEUE))
+
+
+async def _delete(client: Client, name: str) -> None:
+    with suppress(plait.NotFound):
+        await (await client.queue(name, create=False)).delete()
 
 
 async def vanish(fleet: Fleet, random: Random) -> None:
@@ -231,6 +260,28 @@ async def _bring_back_after_trouble(fleet: Fleet, box: Box) -> None:
     box.may_end = False
 
 
+async def hung_disk(fleet: Fleet, random: Random) -> None:
+    """Writes block. The node must report that, lead no replicated group and still forward a publish."""
+    with taken(fleet, random) as (box,):
+        await fleet.ask(lambda client: client.queue(HUNG_QUEUE, replicas=3))
+        with box.disk.frozen():
+            with trio.move_on_after(ASK_S) as limit:
+                async with plait.connect(box.native, deadline_s=ASK_S) as client:
+                    await _until_withdrawn(client, box)
+                    await (await client.queue(HUNG_QUEUE, create=False)).publish(b"forwarded")
+            if limit.cancelled_caught:
+                fleet.events.break_promise(f"{box} leads, is ready or forwards nothing while its disk hangs")
+            await _pause(random, FAULT_S_MAX)
+
+
+async def _until_withdrawn(client: Client, box: Box) -> None:
+    while True:
+        own = next(node for node in (await client.cluster_status())["nodes"] if node["node"] == box.node_id)
+        if not own["leads"] and any("hung" in reason for reason in own["not_ready"]):
+            return
+        await trio.sleep(POLL_S)
+
+
 async def slow_disk(fleet: Fleet, random: Random) -> None:
     """A few writes a second."""
     with taken(fleet, random) as (box,):
@@ -360,6 +411,8 @@ KINDS = (
     Kind("full disk", full_disk, 6),
     Kind("read-only disk", read_only_disk, 5),
     Kind("slow disk", slow_disk, 5),
+    Kind("hung disk", hung_disk, 4, alone=True),
+    Kind("kill with idle groups", kill_with_idle_groups, 2, alone=True),
     Kind("clock step", clock_step, 5),
     Kind("start with a wrong clock", start_with_wrong_clock, 2, alone=True),
     Kind("kill while one joins", join, 4, alone=True),
@@ -378,6 +431,8 @@ def possible(fleet: Fleet) -> tuple[list[Kind], dict[str, str]]:
     why_not: dict[str, str] = {}
     if fleet.shelf.why_not:
         why_not |= dict.fromkeys(("full disk", "read-only disk"), fleet.shelf.why_not)
+    if fleet.shelf.why_not or not shutil.which("fsfreeze"):
+        why_not["hung disk"] = fleet.shelf.why_not or "fsfreeze is not installed"
     if fleet.shelf.why_not_slow:
         why_not["slow disk"] = fleet.shelf.why_not_slow
     return [kind for kind in KINDS if kind.name not in why_not], why_not

@@ -121,6 +121,13 @@ def test_tls_on_a_plaintext_port_is_explained(tmp_path, ca):
         broker.wait_for_log("this port has no certificate")
 
 
+def test_sighup_does_not_end_a_broker_without_tls(tmp_path):
+    with running(tmp_path) as broker:
+        address = broker.address()
+        broker.process.send_signal(signal.SIGHUP)
+        assert names(address) == []
+
+
 def test_required_client_certificate(tmp_path, ca, broker):
     with running(tmp_path, *tls_flags(ca.issue("strict")), "--tls-client-ca", ca.file) as strict:
         with pytest.raises(plait.TlsFailed, match="requires a client certificate"):

@@ -104,6 +104,8 @@ class SimDisk:
         """Called before each operation: to take a `copy()` there, or to crash."""
         self.latency_ns: Callable[[Operation], int] = lambda _: 0
         """Latency of an operation. Simulated threads collect it with `take_cost_ns()`."""
+        self.full_errno = errno.ENOSPC
+        """The error when `capacity_bytes` is reached."""
         self.hung = False
         """While set, a simulated thread that has changed or synced anything does not return."""
         self.changes = 0
@@ -128,7 +130,7 @@ class SimDisk:
             raise FileExistsError(errno.EEXIST, "exists", name)
         self._need_folder(name)
         if (fault is not None and fault.kind is FaultKind.NO_SPACE) or size_bytes > self._room():
-            raise OSError(errno.ENOSPC, "no space left", name)
+            raise OSError(self.full_errno, "no space left", name)
         self._inodes += 1
         inode = Inode(self._inodes)
         self._change(NameChange(self._next(), _folder_of(name), name, inode))
@@ -365,7 +367,7 @@ class SimDisk:
         """A file's truncate."""
         fault = self.begin(OperationKind.TRUNCATE, name, 0, size_bytes)
         if size_bytes - inode.seen.size > self._room():
-            raise OSError(errno.ENOSPC, "no space left", name)
+            raise OSError(self.full_errno, "no space left", name)
         inode.resize(self._next(), size_bytes)
         self._end(fault)
 
@@ -374,7 +376,7 @@ class SimDisk:
         growth = position + len(data) - inode.seen.size
         if growth > 0 and (lacking := growth - max(self._room(), 0)) > 0:
             inode.write(self._next(), data[: max(len(data) - lacking, 0)], position)
-            raise OSError(errno.ENOSPC, "no space left", name)
+            raise OSError(self.full_errno, "no space left", name)
 
     def _end(self, fault: Fault | None) -> None:
         if fault is not None and fault.kind in (FaultKind.CRASH_DURING, FaultKind.CRASH_AFTER):

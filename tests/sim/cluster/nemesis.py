@@ -6,6 +6,7 @@ group's voters, since recovery is otherwise impossible.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
@@ -248,6 +249,7 @@ class Nemesis:
         disk = box.disk
         if disk.capacity_bytes != CAPACITY_BYTES:
             return False
+        disk.full_errno = errno.EDQUOT if fault.draw % 3 else errno.ENOSPC
         used = disk.capacity_bytes - disk.free_bytes()
         disk.capacity_bytes = used + random.randrange(2 * self._world.plan.shape.wal_file_bytes)
         self._world.events.reached("disk full")

@@ -56,3 +56,16 @@ def test_slot_limit_holds_and_no_group_starves() -> None:
                 served[turn] = None
             assert campaigns.running <= 3
         assert len(served) == 20
+
+
+def test_urgent_groups_go_first_and_have_a_bounded_reserve() -> None:
+    campaigns = CampaignLimiter(1, hold_ns=100)
+    assert [campaigns.may_start(group, 0) for group in (1, 2, 3, 4)] == [True, False, False, False]
+    assert campaigns.may_start(4, 0, urgent=True)
+    assert not campaigns.may_start(3, 0, urgent=True)
+    campaigns.release(1)
+    assert [campaigns.next(0), campaigns.next(0)] == [3, None]
+    campaigns.release(3)
+    assert campaigns.next(0) is None
+    campaigns.release(4)
+    assert campaigns.next(0) == 2

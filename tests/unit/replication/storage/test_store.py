@@ -487,8 +487,12 @@ async def test_store_works_on_a_real_disk(tmp_path: Path) -> None:
         await store.close()
 
 
-async def test_a_full_disk_can_be_opened_and_written_to_in_small_steps(autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
+async def test_a_full_disk_can_be_opened_and_written_to_in_small_steps(
+    code: int, autojump_clock: MockClock
+) -> None:
     disk = SimDisk(Random(1), capacity_bytes=4_000_000)
+    disk.full_errno = code
     settings = replace(TINY, wal_file_bytes=1_500_000)
     async with opened(disk) as store:
         await append(store.create(1), batches(1, 20))
@@ -523,3 +527,28 @@ async def test_failing_source_only_skips_its_checkpoint(at_once: bool, autojump_
         last = log.last_index
     async with opened(killed(disk)) as store:
         assert len(await replayed(store.log(1))) == last
+
+
+async def test_hung_disk_is_reported_and_its_backlog_is_limited(autojump_clock: MockClock) -> None:
+    disk = new_disk()
+    async with opened(disk, replace(TINY, wal_backlog_bytes=1)) as store:
+        log, watchdog = store.create(1), store.watchdog
+
+        async def watch(seconds: int) -> tuple[bool, str]:
+            for _ in range(10 * seconds):
+                await trio.sleep(0.1)
+                watchdog.sample(round(trio.current_time() * 1e9))
+            return watchdog.hung, store.pressure
+
+        assert await watch(6) == (False, "none")
+        disk.hung = True
+        try:
+            log.append(batches(1, 1), None, lambda error: None)
+            assert await watch(1) == (False, "none")
+            log.append(batches(2, 2), None, lambda error: None)
+            assert await watch(3) == (False, "busy")
+            assert await watch(2) == (True, "busy")
+        finally:
+            disk.hung = False
+        assert await watch(4) == (True, "none")
+        assert await watch(2) == (False, "none")
