@@ -162,6 +162,8 @@ class Group(Actor):
             self.fence(f"its snapshot or members cannot be read: {failure_reason(error)}")
             return
         state = self._log.hard_state
+        if self._log.snapshot_term > state.term:  # a crash came between installing a snapshot and saving its term
+            state = HardState(self._log.snapshot_term, 0)
         self.core = RaftCore(
             self.replica,
             self._raft_log,

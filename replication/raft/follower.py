@@ -85,6 +85,8 @@ def installed(core: RaftCore, now_ns: int, index: int, membership: Membership) -
     """Update the indexes and membership after a snapshot was installed."""
     core.installing = None
     assert core.log.snapshot_index == index, "the snapshot must already be in the log"
+    if core.log.last_term > core.term:  # the sender had a newer snapshot than it offered, from a later term
+        core.become_follower(now_ns, core.log.last_term, 0)
     core.reset_stable(index)
     later = [item for item in core.memberships if index < item[0] <= core.log.last_index]
     core.memberships = [(index, membership), *later]

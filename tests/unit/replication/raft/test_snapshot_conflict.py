@@ -41,3 +41,14 @@ def test_conflict_at_snapshot_index_triggers_a_snapshot_offer() -> None:
     assert len(answers) == 1
     assert isinstance(answers[0], SnapshotOffer)
     assert (answers[0].index, answers[0].index_term) == (4, 2)
+
+
+def test_snapshot_from_a_later_term_raises_the_term() -> None:
+    log = MemoryLog(2)
+    log.found([Entry(1, 1, KIND_MEMBERSHIP, 0, 0, THREE.encode())], Vote(2, 1))
+    core = RaftCore(2, log, Vote(2, 1), [(1, THREE)], RaftSettings(), Random(1), 0)
+    core.step(NOW_NS, SnapshotOffer(1, 2, 2, 4, 2, 1))
+    log.install(Snapshot(6, 3, THREE, 0))
+    core.installed(NOW_NS, 6, THREE)
+    core.step(NOW_NS, Append(1, 2, 2, 6, 3, [Entry(7, 2, 1, 0, 0, b"")], 4, 2))
+    assert (core.term, core.vote, log.last_index) == (3, 0, 6)
