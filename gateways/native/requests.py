@@ -19,7 +19,7 @@ from plait.wire.batch import read_header
 from plait.wire.dead_letters import FEATURE_ERROR
 from plait.wire.errors import Closed, UnsupportedVersion
 from plait.wire.filters import filter_from
-from plait.wire.kinds import FEATURE_END_POLL, FEATURE_RECEIVE, FEATURE_SEEN
+from plait.wire.kinds import FEATURE_END_POLL, FEATURE_PAGES, FEATURE_RECEIVE, FEATURE_SEEN
 from plait.wire.pinning import FEATURE_PINNED
 from plait.wire.requests import EndPoll
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
@@ -49,6 +49,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             messages.FEATURE_WAIT,
             messages.FEATURE_SEEK,
             messages.FEATURE_ID,
+            FEATURE_PAGES,
             FEATURE_ERROR,
             messages.FEATURE_FLOW,
             FEATURE_END_POLL,
@@ -89,7 +90,7 @@ def delete(session: Session, request: messages.Delete, _: memoryview) -> None:
 
 def list_names(session: Session, request: messages.ListNames, _: memoryview) -> None:
     """Describe all topics or queues that the client can see."""
-    session.reply(request.correlation, session.broker.admin.names(request.kind))
+    session.reply(request.correlation, session.broker.admin.names(request.kind, request.after_id))
 
 
 def cluster_status(session: Session, request: messages.ClusterStatus, _: memoryview) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -20,6 +21,7 @@ from node.broker.subscriptions import TopicSubscriptions
 from node.broker.visibility import CatalogueVisibility
 from node.coordinator.registry import coordinator_groups
 from node.metadata.service import Metadata
+from node.monitoring.totals import in_slices
 from node.partition.describe import (
     PartitionStats,
     describe_subscriptions,
@@ -40,6 +42,9 @@ from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+
+PAGE_PARTITIONS = 500
+"""Partitions after which a page of a list ends. Each takes about 1 kB in the response."""
 
 EXCLUSIVE_WAIT_MS = 1_000
 """How long `create` waits for another connection's exclusive queue of the same name to be deleted."""
@@ -103,12 +108,15 @@ class TopicAdmin:
         """
         return spawn_request(self._tasks, "delete", self._delete(name, topic_id))
 
-    def names(self, kind: str) -> Promise[list[TopicInfo]]:
+    def names(
+        self, kind: str, after_id: int = -1, is_visible: Callable[[str], bool] = lambda name: True
+    ) -> Promise[list[TopicInfo]]:
         """List topics ("topic"), queues ("queue") or both (""), except internal ones.
 
-        The list is linearizable. The stats come from this node's replicas and may be stale.
+        The list is linearizable. The stats come from this node's replicas and may be stale. Unless `after_id`
+        is -1, only one page is returned: the next ones by id, with about PAGE_PARTITIONS partitions.
         """
-        return spawn_request(self._tasks, "list", self._names(kind))
+        return spawn_request(self._tasks, "list", self._names(kind, after_id, is_visible))
 
     def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
         """List the subscriptions of a topic or queue, with lag or backlog from the leaders."""
@@ -260,13 +268,17 @@ class TopicAdmin:
         stuck = [] if local else explain_stats(topic, stats, QUEUE_SUBSCRIPTION if topic.kind == "queue" else None)
         return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
 
-    async def _names(self, kind: str) -> list[TopicInfo]:
+    async def _names(self, kind: str, after_id: int, is_visible: Callable[[str], bool]) -> list[TopicInfo]:
         await self._metadata.read_barrier()
-        return [
-            convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
-            for topic in self._metadata.catalogue.topics()
-            if not topic.internal and kind in ("", topic.kind)
-        ]
+        found, partitions = [], 0
+        later = [topic for topic in self._metadata.catalogue.topics() if topic.topic_id > after_id]
+        async for topic in in_slices(self._clock, later):
+            if not topic.internal and kind in ("", topic.kind) and is_visible(topic.name):
+                found.append(convert(describe_topic(topic, self._local_stats(topic)), TopicInfo))
+                partitions += len(topic.groups)
+                if after_id >= 0 and partitions >= PAGE_PARTITIONS:
+                    break
+        return found
 
     async def _leader_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from its leader (linearizable)."""

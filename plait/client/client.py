@@ -35,7 +35,7 @@ from plait.client.login import find_login
 from plait.client.permissions import Omitted, Patterns, grant, revoke
 from plait.client.queue import Backlog as Backlog
 from plait.client.queue import Queue as Queue
-from plait.client.queue_admin import delete
+from plait.client.queue_admin import delete, list_descriptions
 from plait.client.reader import locate
 from plait.client.replies import Replies
 from plait.client.tasks import BackgroundTasks
@@ -59,7 +59,6 @@ from plait.wire.messages import (
     Empty,
     Groups,
     Listed,
-    ListNames,
     Resize,
 )
 from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
@@ -158,8 +157,8 @@ class Client:
 
     async def list(self, kind: Kind | None = None) -> Sequence[Description]:
         """List the namespace's topics and queues, or only those of `kind`, sorted by name."""
-        result = await self._connection.request(lambda: ListNames(0, kind or ""), Listed)
-        return sorted((_description(item) for item in result.items), key=lambda each: each.name)
+        items = await list_descriptions(self._connection, kind or "")
+        return sorted(map(_description, items), key=lambda each: each.name)
 
     async def cluster_status(self) -> dict[str, Any]:
         """Return the cluster's status. `nodes` has each node's metadata and, if reachable, its live status."""

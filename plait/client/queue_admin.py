@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from plait.client.connection import Connection
 from plait.wire.errors import NotFound, SettingInvalid, Unavailable
-from plait.wire.kinds import CLAIM_RANGES_MAX, FEATURE_ID
-from plait.wire.messages import Delete, Describe, Described, Empty, Listed
+from plait.wire.kinds import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
+from plait.wire.messages import Delete, Describe, Described, Empty, Listed, ListNames
 from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
 
 if TYPE_CHECKING:
@@ -52,6 +52,27 @@ async def delete(connection: Connection, name: str) -> None:
     found = await connection.request(lambda: Describe(0, name, connection.supports(FEATURE_ID)), Described)
     with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
         await connection.request(lambda: Delete(0, name, _topic_id(connection, found.description)), Empty)
+
+
+async def list_descriptions(connection: Connection, kind: str) -> list[dict[str, Any]]:
+    """List the topics or queues page by page, because a long list does not fit in one frame."""
+    found: dict[str, dict[str, Any]] = {}
+    after_id = 0
+
+    def build_request() -> ListNames:
+        nonlocal after_id
+        if not connection.supports(FEATURE_PAGES):  # an older broker sends all at once
+            after_id = -1
+        return ListNames(0, kind, after_id)
+
+    while True:
+        items = (await connection.request(build_request, Listed)).items
+        if after_id < 0:
+            return items
+        if not items:
+            return list(found.values())
+        found |= {item["name"]: item for item in items}  # a name that was recreated meanwhile comes twice
+        after_id = items[-1]["id"]
 
 
 def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:

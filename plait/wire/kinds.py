@@ -69,6 +69,8 @@ FEATURE_SEEK = "seek"
 """Broker feature: readers can watch for offset resets (POSITION), and commits from before a reset are rejected."""
 FEATURE_RECEIVE = "receive"
 """Broker feature: RECEIVE leases messages without a consumer."""
+FEATURE_PAGES = "pages"
+"""Broker feature: LIST can return one page at a time (`after_id`)."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

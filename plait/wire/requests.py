@@ -151,7 +151,10 @@ class ListNames(Request):
     """Describe all topics or all queues, or both if `kind` is empty."""
 
     KIND = LIST
+    OMIT_LAST_IF = -1
     kind: str
+    after_id: int = -1
+    """Return only the next page of those with a higher id, or all if -1. Other values require FEATURE_PAGES."""
 
 
 @dataclass(slots=True)
@@ -442,7 +445,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("CREATE", Create, choice("topic", "queue"), NAME, mapping()),
     request("DESCRIBE", Describe, NAME, boolean),
     request("DELETE", Delete, NAME, U63),
-    request("LIST", ListNames, choice("topic", "queue", "")),
+    request("LIST", ListNames, choice("topic", "queue", ""), U63),
     request("STATUS", ClusterStatus),
     request("RESIZE", Resize, NAME, U31, U31),
     request("CHANGE", Change, NAME, mapping()),

@@ -9,6 +9,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import plait
+from node.broker.admin import PAGE_PARTITIONS
+from plait.wire.messages import Listed, ListNames
 from plait.worker.sources import default_dead_letter_name
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.clusters import running_cluster
@@ -128,6 +130,16 @@ async def test_errors_show_names_without_the_namespace(plait_broker):
         for name in ("заказы", "me@host:5672", " a"):
             with pytest.raises(plait.NotFound, match=f"no topic or queue '{name}'"):
                 await client.describe(name)
+
+
+async def test_list_returns_all_pages(plait_broker):
+    async with plait_broker.connect() as client:
+        await client.queue("wide", partitions=PAGE_PARTITIONS)
+        await client.topic("between")
+        await client.queue("later")
+        assert [each.name for each in await client.list("queue")] == ["later", "wide"]
+        first = await client._connection.request(lambda: ListNames(0, "queue", 0), Listed)
+        assert [each["name"] for each in first.items] == ["wide"]
 
 
 async def test_worker_shortens_its_default_dead_letter_name_to_fit(plait_broker):

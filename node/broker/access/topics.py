@@ -72,15 +72,16 @@ class SessionAdmin:
         self._guard.log("delete", key)
         return self._broker.admin.delete(key, topic_id)
 
-    def names(self, kind: str) -> Promise[list[TopicInfo]]:
-        """List the topics and queues on which the user has any right."""
+    def names(self, kind: str, after_id: int = -1) -> Promise[list[TopicInfo]]:
+        """List the topics and queues on which the user has any right, or the page of them after `after_id`."""
         guard = self._guard
         guard.require_login()
 
-        def visible(found: list[TopicInfo]) -> list[TopicInfo]:
-            return [each for each in found if guard.names.has(each.name) and guard.is_granted(each.name, *RIGHTS)]
+        def is_visible(key: str) -> bool:
+            return guard.names.has(key) and guard.is_granted(key, *RIGHTS)
 
-        return guard.localized(map_result(self._broker.admin.names(kind), visible))
+        listed = self._broker.admin.names(kind, after_id, is_visible)  # so that a page is empty only at the end
+        return guard.localized(map_result(listed, lambda found: [each for each in found if is_visible(each.name)]))
 
     def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
         return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name)))

@@ -48,6 +48,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "wait",
                     "seek",
                     "id",
+                    "pages",
                     "error",
                     "flow",
                     "end_poll",

@@ -95,6 +95,7 @@ REQUESTS = [
     (Delete(5, "q"), "83 0c 05 6171"),
     (Delete(5, "q", topic_id=7), "84 0c 05 6171 07"),
     (ListNames(6, ""), "83 0d 06 60"),
+    (ListNames(6, "", after_id=7), "84 0d 06 60 07"),
     (ClusterStatus(6), "82 0e 06"),
     (Resize(6, "t", 3, 0), "85 0f 06 61 74 03 00"),
     (ChangeNode(6, 2, "leaving"), "84 10 06 02 67 6c656176696e67"),
