@@ -238,6 +238,7 @@ class Node:
             lambda: self.metadata.catalogue.settings,
             settings.memory_bytes_max,
             self._disk_alarms.update,
+            has_peers=lambda: bool(self.peers.nodes_known()),
             shares_space=settings.shares_space,
         )
         environment.tasks.spawn("watch", self.watch.run)

@@ -53,12 +53,14 @@ class ResourceMonitor:
         on_storage: Callable[[int, Storage, bool, bool], None] = lambda now_ns, storage, hung, backlogged: None,
         *,
         shares_space: bool = False,
+        has_peers: Callable[[], bool] = lambda: False,
     ) -> None:
         """The cluster settings supply the memory limit if `memory_bytes_max` is None, and the free-space threshold
         if `shares_space` is set. `on_storage` receives each disk sample before admission control does.
         """
         self._cluster_settings = cluster_settings
         self._shares_space = shares_space
+        self._has_peers = has_peers
         self._environment = environment
         self._store = store
         self._pressure = pressure
@@ -103,7 +105,7 @@ class ResourceMonitor:
         if self._shares_space:
             self._store.set_space_thresholds(*space_thresholds(cluster_settings.min_free_bytes))
         watchdog, now_ns = self._store.watchdog, self._environment.clock.monotonic_ns()
-        watchdog.sample(now_ns)
+        watchdog.sample(now_ns, self._has_peers())
         storage = self._store.pressure
         self._on_storage(now_ns, storage, watchdog.hung, watchdog.backlogged)
         if storage != pressure.storage:

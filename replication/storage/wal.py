@@ -135,6 +135,8 @@ class Wal:
         self._closing = False
         self.closed = False
         """Whether `run` has finished cleanly."""
+        self.may_block_loop = False
+        """Whether a small block may be synced on the event loop, which a hung disk would then stop."""
         self._started = False
         self._idle = False  # whether `run` is waiting, so that a turn may start a write
         self._writing = False  # whether a write is in flight or deferred to the end of the turn
@@ -337,8 +339,8 @@ class Wal:
         table = [row for item in batch for row in item.table]
         if table:
             header, write = self._prepare_block(batch, table)
-            small = header.payload_bytes < SMALL_BLOCK_BYTES
-            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups), small)
+            brief = self.may_block_loop and header.payload_bytes < SMALL_BLOCK_BYTES
+            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups), brief)
         else:  # only barriers
             self._finish_write(batch)
         return True

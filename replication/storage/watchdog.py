@@ -29,9 +29,10 @@ class DiskWatchdog:
         self.backlogged = False
         """Whether the WAL is stalled with so much data in memory that the node must accept no more."""
 
-    def sample(self, now_ns: int) -> None:
+    def sample(self, now_ns: int, has_peers: bool) -> None:
         """Update the state. Call this several times per second."""
         wal, settings = self._wal, self._settings
+        wal.may_block_loop = not has_peers  # a node with peers must be able to withdraw and to forward requests
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
         self.waited_ms = self.waited_ms + elapsed_ms if wal.has_work and wal.blocks_written == self._blocks else 0
         self._blocks, self._sampled_ns = wal.blocks_written, now_ns

@@ -88,6 +88,7 @@ async def _hang_a_disk(world: World) -> None:
     await _until(lambda: _is_settled(world), 60)
     hung = next(node for node in world.nodes.values() if 0 in _led(node))
     others = [node for node in world.nodes.values() if node is not hung]
+    assert not hung.store._wal.may_block_loop  # a real disk would stop the event loop, unlike this one
     before, sent = [_led(node) for node in others], list[bytes]()
 
     async def publish(client: Client) -> None:

@@ -27,7 +27,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 class Disk:
     pressure = "none"
     wanted = (0, 0)
-    watchdog = SimpleNamespace(sample=lambda now_ns: None, hung=False, backlogged=False)
+    watchdog = SimpleNamespace(sample=lambda now_ns, has_peers: None, hung=False, backlogged=False)
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         self.wanted = (low_bytes, critical_bytes)

@@ -537,7 +537,7 @@ async def test_hung_disk_is_reported_and_its_backlog_is_limited(autojump_clock: 
         async def watch(seconds: int) -> tuple[bool, str]:
             for _ in range(10 * seconds):
                 await trio.sleep(0.1)
-                watchdog.sample(round(trio.current_time() * 1e9))
+                watchdog.sample(round(trio.current_time() * 1e9), has_peers=True)
             return watchdog.hung, store.pressure
 
         assert await watch(6) == (False, "none")
