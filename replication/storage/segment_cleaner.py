@@ -129,8 +129,9 @@ class SegmentCleaner:
         time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
-        parts = 0
-        for log in [log for log in self._logs() if log.parts]:
+        logs = self._logs()
+        parts = len(logs) // 4  # skipping a log takes time too
+        for log in [log for log in logs if log.parts]:
             parts += len(log.parts)
             dead = [part for part in log.parts if is_dead(log, part)]
             if dead:

@@ -390,8 +390,9 @@ class Store:
 
     async def _set_aside(self) -> None:
         """Rename the unreadable files that no log depends on any more."""
-        logs = {log.group: log for log in self._with_data()}
-        unneeded = self._quarantine.unneeded(logs) if self._quarantine.files else []
+        if not self._quarantine.files:
+            return
+        unneeded = self._quarantine.unneeded({log.group: log for log in self._with_data()})
         if unneeded:
             work = partial(self._quarantine.set_aside, self._environment.disk, unneeded)
             try:
