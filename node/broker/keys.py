@@ -219,7 +219,7 @@ class KeyService:
         table, status, now_ns = self._table, self._clock_status, self._clock.monotonic_ns()
         return [
             each
-            for each in table.expired(self._now_ms())
+            for each in table.expired(self._clock.wall_ms())  # the log time may be waiting for its correction
             if now_ns >= status.keeps_until_ns(table.deadlines[each])
         ]
 
@@ -250,4 +250,5 @@ class KeyService:
         await self._clock.sleep_until(self._clock.monotonic_ns() + duration_ms * 1_000_000)
 
     def _now_ms(self) -> int:
-        return max(self._clock.wall_ms(), self._catalogue.log_time_ms)
+        log_time_ms, wall_ms = self._catalogue.log_time_ms, self._clock.wall_ms()
+        return wall_ms if self._clock_status.must_rewind(log_time_ms, wall_ms) else max(wall_ms, log_time_ms)

@@ -107,8 +107,8 @@ class ClockMonitor:
                 jump_s=jump_ms // 1_000,
                 grace_s=GRACE_MS // 1_000,
             )
-        elif jump_ms < -STEP_MS:
-            self._adopt_jump(Reading(0, 0, False, jump_ms, to_ms))
+        elif jump_ms < -STEP_MS:  # a grace period goes on, because this may undo only one of several jumps
+            self._adopt_jump(Reading(0, 0, False, jump_ms, to_ms, self.grace_ms))
             _logger.warning("the time has jumped back", jump_s=-jump_ms // 1_000)
         elif not self.grace_ms:
             status.jump_ms = jump_ms

@@ -22,9 +22,6 @@ from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Proposal, Role, RoleChange
 
-RETURN_MS = 1_800_000
-"""A jump forward that is this close to the size of the last rewind shows that the rewind was the error."""
-
 _logger = structlog.get_logger("plait.partition")
 
 
@@ -47,9 +44,9 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
         return 0
     if status.must_rewind(log_time_ms, wall_ms):
         return _propose(replica, context, log_time_ms, [Command.REWIND_TIME, wall_ms])
-    if state.rewound is not None:
+    if state.rewound is not None:  # a wrong undo only delays deadlines, and a missing one deletes records
         least_ms = -state.rewound.by_ms - STEP_MS
-        if least_ms < status.jump_ms < least_ms + RETURN_MS and wall_ms - state.log_time_ms > least_ms:
+        if status.jump_ms > least_ms and wall_ms - state.log_time_ms > least_ms:
             return _propose(replica, context, 0, [Command.UNDO_REWIND])
     if wall_ms > log_time_ms + STEP_MS and now_ns >= status.grace_until_ns:
         replica.log_clock.reset()

@@ -9,6 +9,7 @@ import trio
 
 import plait
 from gateways.native.server import NativeGateway
+from node.broker.keys import ChangeKeys, ExpireKeys
 from node.broker.strings import Operation, Value
 from node.clock import monitor
 from node.coordinator.registry import coordinator_groups
@@ -115,7 +116,6 @@ async def test_clock_that_is_corrected_within_the_grace_period_deletes_nothing(m
             await trio.sleep(GRACE_S / 4)
             assert machine.node.clock_monitor.grace_ms > 0
     async with machine.running() as client:
-        assert machine.node.clock_monitor.grace_ms == 0
         await assert_aging_data_is_kept(machine, client)
         assert await machine.strings("other") == []
 
@@ -186,6 +186,41 @@ async def test_clock_that_was_behind_ages_nothing(machine):
         await trio.sleep(2 * GRACE_S)
         assert await read(client, "events") == ["event"]
         assert (await drain(client, "jobs"), await drain(client, "later")) == (["lasts a day"], [])
+
+
+@on_one_machine
+async def test_clock_that_was_behind_does_not_age_an_idle_partition(machine):
+    async with machine.running(-3 * DAY_MS) as client:
+        await (await client.topic("events", retention_ms=4 * DAY_MS)).publish("event")
+    for error_ms in 0, -5 * DAY_MS, 0:
+        async with machine.running(error_ms) as client:
+            await trio.sleep(2 * GRACE_S)
+            assert await read(client, "events") == ["event"]
+
+
+@on_one_machine
+async def test_undoing_one_of_two_jumps_keeps_the_grace_period(machine):
+    async with machine.running() as client:
+        await (await client.topic("events")).publish("event")
+    async with machine.running(30 * DAY_MS) as client:
+        for error_ms in 31 * DAY_MS, 30 * DAY_MS:
+            machine.set_error(error_ms)
+            await trio.sleep(10)
+        assert await read(client, "events") == ["event"]
+
+
+@on_one_machine
+async def test_stream_with_a_ttl_survives_a_correction_by_a_restart(machine):
+    async with machine.running() as client:
+        await (await client.topic("events")).publish("event")
+        topic_id = machine.node.metadata.catalogue.topic("events").topic_id
+        change = ChangeKeys("expire", ["events"], b"", "after", 2 * HOUR_MS, [], topic_id=topic_id)
+        assert (await machine.node.broker.keys.change(change).wait()).matched
+    async with machine.running(DAY_MS) as client:
+        await machine.node.broker.keys.submit(ExpireKeys(0))  # moves the catalogue's log time
+    async with machine.running() as client:
+        await trio.sleep(2 * GRACE_S)
+        assert await read(client, "events") == ["event"]
 
 
 @on_one_machine
