@@ -81,7 +81,7 @@ from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
 from replication.peers.auth import ClusterKey
-from replication.peers.incarnations import TOKEN_BITS, Incarnation
+from replication.peers.incarnations import TOKEN_BITS
 from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.peers.protocol import CLUSTER_REPLACED, Identity
@@ -424,9 +424,10 @@ class Node:
         )
         for node in metadata.catalogue.nodes():
             start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
-            if start > self.peers.last_incarnation(node.node_id).number and node.node_id != identity.node_id:
+            seen = self.peers.last_incarnation(node.node_id)
+            if start > seen.number and node.node_id != identity.node_id:
                 # Rejects a peer with a stale data directory.
-                self.peers.incarnations[node.node_id] = Incarnation(start)
+                self.peers.incarnations[node.node_id] = replace(seen, later=start)
         own = (identity.node_id, join_address(*self._peer) if self._peer is not None else "")
         self.peers.on_join = JoinHandler(metadata, identity.cluster, own).admit
 

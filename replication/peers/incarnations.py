@@ -26,6 +26,8 @@ class Incarnation:
     number: int
     token: int = 0
     """Random token drawn at startup, or 0 if unknown."""
+    later: int = 0
+    """The number of a later startup that is known only from the catalogue, which has no tokens."""
 
     def can_follow(self, former: Incarnation) -> bool:
         """Return whether this incarnation can have followed `former` on the same disk."""
@@ -36,7 +38,7 @@ class Incarnation:
 
         If either side has no tokens, only the numbers are compared.
         """
-        if number < self.number:
+        if number < max(self.number, self.later):
             return False
         return not self.token or not past or past.get(self.number) == self.token
 

@@ -335,10 +335,11 @@ def _check_identity(theirs: Identity, mine: Identity, seen: Incarnation) -> None
 def check_incarnation(theirs: Identity, seen: Incarnation) -> None:
     """Raise Refusal if the peer has no record of its startup `seen`: its disk was rolled back or replaced."""
     if not seen.is_in_history(theirs.store_incarnation, theirs.past):
+        number = max(seen.number, seen.later)
         raise Refusal(
             STALE_DISK,
             f"this node's disk was rolled back or replaced: node {theirs.node_id} is at incarnation "
-            f"{theirs.store_incarnation} and has no record of incarnation {seen.number}, which a peer has seen; "
+            f"{theirs.store_incarnation} and has no record of incarnation {number}, which a peer has seen; "
             "acknowledged writes may be missing, so restore the newer disk or, if it is lost, run "
             f"`plait node drain {theirs.node_id}` and start this node with a new data directory",
         )

@@ -165,6 +165,14 @@ def test_cloned_disk_with_equal_incarnation_is_rejected(past: dict[int, int], co
     assert found == code
 
 
+@pytest.mark.parametrize("past", [{3: 30}, {3: 31, 4: 41, 5: 51}], ids=["rolled back", "empty and restarted"])
+def test_startup_known_from_the_catalogue_adds_to_the_check(past: dict[int, int]) -> None:
+    seen = Incarnation(3, 30, later=4)
+    assert check_hello(Hello(Identity("c1", 2, 4, {3: 30, 4: 40}), 9, CONTROL, 1), ONE, seen) == 1
+    with pytest.raises(Refusal, match="no record of incarnation 4"):
+        check_hello(Hello(Identity("c1", 2, max(past), past), 9, CONTROL, 1), ONE, seen)
+
+
 @pytest.mark.parametrize("told", [[1], [1, "m"], {}, [1, -1], [0] * 1_000, 7, None])
 def test_malformed_incarnation_history_is_rejected(told: Any) -> None:
     assert refusal_of([*HELLO_WORDS[:-1], {"past": told}]).code == "malformed"
