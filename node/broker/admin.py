@@ -228,7 +228,8 @@ class TopicAdmin:
             settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
             await self._shared.prepare_partitions(topic, partitions)
         topic = await self._metadata.resize(name, partitions, replicas)
-        await self._replicas.wait_opened(topic)
+        if partitions:  # new replicas may have to wait for a node that is down
+            await self._replicas.wait_opened(topic)
         warnings = self._pair_warnings(topic) + self._deferral_warnings(topic) if replicas else []
         info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
         return replace(info, warnings=warnings or UNSET)

@@ -13,6 +13,7 @@ import plait
 from cluster.model.commands import Reassign
 from node.monitoring.partition_health import LISTED_UNHEALTHY
 from node.monitoring.status import CHANNEL
+from plait.cli.commands.node import _warning
 from replication.runtime.actor import resolved
 from tests.integration.clusters import POLL_S, WAIT_S, Cluster, running_cluster, until
 
@@ -85,6 +86,18 @@ async def test_replica_counts_warn_the_caller(tmp_path: Path, caplog: pytest.Log
             await queue.publish(b"job", partition=partition)
         await client.resize("jobs", replicas=3)
         assert "queue jobs: the change of replicas is deferred while node 3 is down" in caplog.text
+
+
+@pytest.mark.verify
+async def test_changes_to_a_partition_without_a_leader_warn(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses.split(",")[0]) as client:
+        await client.queue("lone", partitions=3, replicas=1)
+        await stop(cluster, 3)
+        await status_when(client, lambda found: found["leaderless"] == 1)
+        warnings = (await client.resize("lone", replicas=2)).details["warnings"]
+        assert "the change of replicas is deferred while node 3 is down" in warnings
+        status = await client.cluster_status() | {"deferral": ""}
+        assert "partitions without a leader cannot move" in _warning(status, 3, "leaving")
 
 
 @pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.verify)])

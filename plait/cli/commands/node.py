@@ -88,6 +88,8 @@ def _warning(status: dict[str, Any], node: int, state: str) -> str:
     if status.get("deferral"):
         return f"moves are deferred while {status['deferral']}; see `plait cluster status`"
     missing = status.get("missing_nodes", ())
+    if missing and status.get("leaderless"):
+        return "partitions without a leader cannot move while nodes are down; see `plait cluster status`"
     if state == "draining" and missing and node not in missing:
         return f"other nodes are down, so stopping node {node} may stop partitions; see `plait cluster status`"
     return ""

@@ -138,7 +138,8 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
         if options.json:
             print_json(found.details)
         else:
-            print_line(f"{kind} {name} has {_pluralize(found.partitions, 'partition')} now")
+            moving = f", and moves to {_pluralize(replicas, 'replica')}" if replicas else ""
+            print_line(f"{kind} {name} has {_pluralize(found.partitions, 'partition')} now{moving}")
 
     return with_client(options, work)
 
