@@ -42,8 +42,8 @@ def pair_of_ports() -> int:
 def test_broker_reports_healthy_and_ready(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         address = http_of(broker)
-        assert f"http    {address}" in broker.log_tail()
         status, facts = page(f"http://{address}/readyz")
+        assert f"http    {address}" in broker.log_tail()  # the banner follows the ready file
         assert (status, facts["ready"], facts["reasons"], facts["stage"]) == (200, True, [], "serving")
         assert page(f"http://{address}/healthz")[0] == 200
         assert page(f"http://{address}/")[1]["pages"] == ["/healthz", "/readyz", "/metrics"]

@@ -55,7 +55,7 @@ async def test_failing_consumer_callbacks_are_isolated(tmp_path: Path) -> None:
 
 
 async def test_failing_publisher_callback_is_isolated(tmp_path: Path) -> None:
-    def fails(_: object) -> None:
+    def fails(*_: object) -> None:
         raise ValueError("a gateway's defect")
 
     async with running_node(tmp_path) as node:
@@ -146,10 +146,10 @@ async def test_failed_actor_turn_resolves_all_pending_requests(
         await broker.admin.create("queue", "jobs", {}).wait()
         partition = partition_of(node, "jobs")
 
-        def fails(_: object) -> None:
+        def fails(*_: object) -> None:
             raise ValueError("a defect of ours")
 
-        monkeypatch.setattr(partition.leader, "_attach", fails)
+        monkeypatch.setattr(type(partition.leader), "_attach", fails)
         promises = [
             broker.publisher.publish("jobs", 0, batch_of(b"a"), "c"),
             broker.reader.locate("jobs", 0, "end"),

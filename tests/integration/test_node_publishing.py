@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from node.partition import publish as publishing
-from node.partition.actor import Partition
+from node.partition.movers import Movers
 from node.partition.publish import Publish
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.delivery_options import OptionRun
@@ -177,7 +177,7 @@ async def test_dead_letters_arrive_once_after_a_crash_before_confirmation(
 ) -> None:
     settings = {"max_backlog_records": 2, "overflow": "dead-letter", "dead_letter": "dead"}
     with monkeypatch.context() as patch:
-        patch.setattr(Partition, "_dead_lettered", lambda self, moved: Promise())
+        patch.setattr(Movers, "_dead_lettered", lambda self, moved: Promise())
         async with crashing_node(tmp_path) as node:
             await node.broker.admin.create("queue", "dead", {}).wait()
             await node.broker.admin.create("queue", "small", settings).wait()
@@ -202,7 +202,7 @@ async def test_dead_letters_arrive_once_when_the_target_is_resized(
 ) -> None:
     settings = {"max_backlog_records": 1, "overflow": "dead-letter", "dead_letter": "dead"}
     with monkeypatch.context() as patch:
-        patch.setattr(Partition, "_dead_lettered", lambda self, moved: Promise())
+        patch.setattr(Movers, "_dead_lettered", lambda self, moved: Promise())
         async with crashing_node(tmp_path) as node:
             await node.broker.admin.create("queue", "dead", {}).wait()
             await node.broker.admin.create("queue", "small", settings).wait()

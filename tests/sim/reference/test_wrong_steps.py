@@ -150,6 +150,8 @@ def answer_before_sync(event: Taken, last: Input) -> AppendResponse | None:
     append = last.arguments[0] if last.arguments else None
     if not isinstance(append, Append) or not last.writes or not append.entries or event.messages:
         return None
+    if append.previous_term != append.term:  # a new term would break another rule first
+        return None
     head = event.replica, append.source, append.term, append.sequence
     return AppendResponse(*head, True, append.last_index, 0, 0, damaged=False)
 
@@ -308,7 +310,9 @@ EDITS: list[tuple[str, Edit]] = [
     ),
     (
         "a pre-vote is as true as a vote",
-        saying(VoteResponse, lambda answer: answer.pre and not answer.granted, lambda _: {"granted": True}),
+        saying(
+            VoteResponse, lambda answer: answer.pre, lambda answer: {"granted": True, "term": answer.term + 99}
+        ),
     ),
     (
         "a voter says what it did",

@@ -16,7 +16,7 @@ async def test_opening_topic_learns_of_a_new_subscription():
     topic = Mock(Topic, topic_id=7, kind="topic")
     partition = Mock(topic=topic, stopped=False)
     replicas = Replicas(Mock(), Mock(), Mock(), Mock())
-    replicas._topics[7] = _LocalTopic(topic, {0: partition}, {0: 1}, ready=trio.Event())
+    replicas._topics[7] = _LocalTopic(topic, {0: partition}, ready=trio.Event())
     assert replicas.partitions(7) is None
 
     await replicas._apply_change(SimpleNamespace(command=Subscribe("events", "audit", {}, 0), value=topic))

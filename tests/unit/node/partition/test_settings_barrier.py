@@ -57,6 +57,9 @@ class SlowGroup:
     def release(self) -> None:
         pass
 
+    def expedite_election(self) -> None:
+        pass
+
 
 class Queue:
     """The one partition of a queue, led here."""
