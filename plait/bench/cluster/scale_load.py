@@ -7,12 +7,13 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from itertools import cycle, takewhile
 from typing import TypeVar
 
 import anyio
 
-from plait import Client, Queue
+from plait import Client, OutcomeUnknown, Queue
 from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Job, JobResult, ProgressSample, report, wait_for_start
 
 T = TypeVar("T")
@@ -34,7 +35,8 @@ async def use(client: Client, job: Job) -> JobResult:
         await queue.publish(BODY)
         async with queue.consume(prefetch=1) as consumer:
             async for message in consumer:
-                await message.ack()
+                with suppress(OutcomeUnknown):  # a new queue may be moving to its preferred leader
+                    await message.ack()
                 break
         done += 1
         if done % REPORT_QUEUES == 0:
