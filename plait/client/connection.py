@@ -598,5 +598,5 @@ _LASTING_LIMITS = frozenset(
 
 
 def _is_lasting_limit(error: PlaitError) -> bool:
-    """Return whether a limit holds until somebody deletes something, so that a retry is pointless."""
+    """Return whether a limit holds until a resource is deleted, so that a retry cannot succeed."""
     return isinstance(error, LimitReached) and error.details.get("reason") in _LASTING_LIMITS

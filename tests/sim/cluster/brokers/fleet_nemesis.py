@@ -108,7 +108,7 @@ class FleetNemesis(BrokerNemesis):
         return False
 
     def _add_outage(self, random: Random, spared: BrokerBox | None = None) -> None:
-        """Often crash a node while the operator's change is under way."""
+        """Often crash a node while the operator's change is in progress."""
         others = [box for box in self._world.member_boxes() if box is not spared]
         if not others or random.random() >= OUTAGE_SHARE:
             return
