@@ -623,15 +623,26 @@ class Catalogue:
             parts.append(sections)
         return cbor2.dumps(parts, canonical=True)
 
-    def restore(self, state: bytes) -> None:
-        """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
+    def restore(self, state: bytes, min_index: int = 0) -> bool:
+        """Replace the state with a snapshot, or return False if it ends before the log index `min_index`.
+
+        Raises NewerVersion for an unknown format.
+        """
         format_version, *rest = cbor2.loads(state)
         if format_version not in (FIRST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SECTIONS_SNAPSHOT_FORMAT):
             raise NewerVersion(
                 f"a catalogue snapshot of format {format_version}; this version reads {FIRST_SNAPSHOT_FORMAT} to "
                 f"{SECTIONS_SNAPSHOT_FORMAT}"
             )
-        self.cluster_id, self.version, self.applied_index, self.log_time_ms, *rest = rest
+        cluster_id, version, index, log_time_ms, *rest = rest
+        if index < min_index:
+            return False
+        self.cluster_id, self.version, self.applied_index, self.log_time_ms = (
+            cluster_id,
+            version,
+            index,
+            log_time_ms,
+        )
         counters, nodes, topics, assignments, *later = rest
         next_topic_id, next_group, self._next_producer = counters
         self._members.restore(*nodes)
@@ -644,6 +655,7 @@ class Catalogue:
         self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
+        return True
 
 
 def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:

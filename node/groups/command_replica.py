@@ -34,8 +34,8 @@ class CommandMachine(Protocol):
         replica out of service.
         """
 
-    def snapshot(self) -> bytes | Steps[bytes]:
-        """Serialize the state. May return a generator that yields between chunks to keep the event loop free."""
+    def snapshot(self) -> bytes | Steps[bytes] | None:
+        """Serialize the state, as `StateMachine.snapshot` does."""
 
     def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:
         """Decode a snapshot and return a function that installs it."""
@@ -137,7 +137,7 @@ class CommandReplica(Actor):
             if self._waiting and self._waiting[0][0] == entry.index and entry.term == self._term:
                 self._waiting.popleft()[1].complete(result)
 
-    def snapshot(self) -> bytes | Steps[bytes]:
+    def snapshot(self) -> bytes | Steps[bytes] | None:
         return self.machine.snapshot()
 
     def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:

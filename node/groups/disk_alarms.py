@@ -2,7 +2,7 @@
 
 A node that is low on space gives up its leaderships (node/groups/preferred_leader.py). A partition blocks
 publishes while no majority of its replicas has space (cluster/admission/partition.py). A node whose disk hangs
-withdraws from replication (replication/peers/withdrawal.py).
+withdraws from replication (`Peers.set_withdrawn`).
 """
 
 from __future__ import annotations

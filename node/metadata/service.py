@@ -42,6 +42,7 @@ from cluster.model.nodes import Node
 from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
 from node.groups.command_replica import CommandReplica
 from node.groups.leader_hints import LeaderHints
+from node.metadata.copier import CatalogueCopier
 from node.metadata.rpc import CatalogueRpc
 from plait.wire.backup import is_restore_marker
 from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
@@ -89,6 +90,9 @@ class Metadata:
         self._tasks = environment.tasks
         self._peers = peers
         self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version)
+        self._copier = CatalogueCopier(
+            environment, peers, self.catalogue, self._raft_leader, self.apply_command, self._install_snapshot
+        )
         self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
         self._waits = 0
         self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue
@@ -98,6 +102,11 @@ class Metadata:
     def cluster_id(self) -> str:
         """The cluster id, or an empty string before the bootstrap."""
         return self.catalogue.cluster_id
+
+    @property
+    def leader(self) -> int:
+        """The node that leads the catalogue, or 0 if that is unknown."""
+        return self._copier.leader
 
     # Operations
 
@@ -265,22 +274,31 @@ class Metadata:
 
     # CommandMachine interface
 
-    def apply_command(self, index: int, command: bytes) -> Result:
-        """Apply a committed command to the catalogue and notify listeners of any change."""
+    def apply_command(self, index: int, command: bytes) -> Result | None:
+        """Apply a committed command, unless it was copied from a peer, and notify listeners of any change."""
+        if index <= self._copier.copied_index:
+            return None
         result = self.catalogue.apply_command(index, command)
+        self._copier.on_applied(index, command)
         if result.changed:
             self._wake_waiters()
             self.on_change(result)
         return result
 
-    def snapshot(self) -> bytes:
-        return self.catalogue.snapshot()
+    def snapshot(self) -> bytes | None:
+        group = self.replica.group
+        is_ahead_of_log = group is not None and group.applied_index < self._copier.copied_index
+        return None if is_ahead_of_log else self.catalogue.snapshot()
 
     def restore(self, state: bytes) -> RestoreCallback:
         return partial(self._install_snapshot, state)
 
     def _install_snapshot(self, state: bytes) -> None:
-        self.catalogue.restore(state)
+        copier = self._copier
+        if not self.catalogue.restore(state, min_index=copier.copied_index):
+            copier.copied_index = self.catalogue.applied_index  # Raft applies the log again from the snapshot
+            return
+        copier.on_installed()
         self._wake_waiters()
         self.on_change(None)
 
@@ -323,9 +341,11 @@ class Metadata:
 
     def _remote_leader(self) -> int:
         """Return the node id of the catalogue's leader, or 0 if the leader is this node or unknown."""
+        return self.leader if self.leader != self.node_id else 0
+
+    def _raft_leader(self) -> int:
         group = self.replica.group
-        leader = group.leader_node if group is not None else 0
-        return leader if leader != self.node_id else 0
+        return group.leader_node if group is not None else 0
 
     def _confirmed_version(self) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see."""

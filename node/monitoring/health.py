@@ -72,7 +72,7 @@ class Health:
             "cluster_id": metadata.cluster_id,
             "node_id": metadata.node_id,
             "incarnation": metadata.incarnation,
-            "catalogue_leader": self._leader(metadata),
+            "catalogue_leader": metadata.leader,
             "missing_nodes": list(self.missing_nodes()),
         }
 
@@ -83,7 +83,7 @@ class Health:
             return ["the catalogue is not open yet"]
         if metadata.replica.failure:
             return [f"the catalogue cannot be served here: {metadata.replica.failure}"]
-        leader = self._leader(metadata)
+        leader = metadata.leader
         if not leader:
             return ["no leader of the catalogue is known here: a majority of the nodes may be missing"]
         if leader != metadata.node_id and self.peers is not None and not self.peers.is_up(leader):
@@ -93,7 +93,3 @@ class Health:
         if leader == metadata.node_id and not metadata.replica.ready:
             return ["this node leads the catalogue and is still replaying its log"]
         return []
-
-    def _leader(self, metadata: Metadata) -> int:
-        group = metadata.replica.group
-        return group.leader_node if group is not None else 0

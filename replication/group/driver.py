@@ -334,9 +334,8 @@ class Group(Actor):
         if self.applied_index == 0 or self.applied_index < self._log.snapshot_index:
             return None  # nothing applied yet, or the log has just installed a newer snapshot
         membership = next((found for index, found in reversed(core.memberships) if index <= core.commit), None)
-        if membership is None:
+        if membership is None or (state := self._machine.snapshot()) is None:
             return None
-        state = self._machine.snapshot()
         return Checkpoint(
             self.applied_index,
             self._applied_term,

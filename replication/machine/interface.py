@@ -104,10 +104,10 @@ class StateMachine(Protocol):
     def apply(self, entries: Iterable[Entry]) -> None:
         """Apply all given committed entries, in order and once each. An exception fences the replica."""
 
-    def snapshot(self) -> bytes | Steps[bytes]:
+    def snapshot(self) -> bytes | Steps[bytes] | None:
         """Serialize the state as of the last applied entry. Equal states must give equal bytes.
 
-        An incremental snapshot must not include entries applied between its steps.
+        An incremental snapshot must not include entries applied between its steps. None postpones the snapshot.
         """
 
     def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:

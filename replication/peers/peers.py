@@ -35,7 +35,6 @@ from replication.peers.protocol import (
     read_hello,
 )
 from replication.peers.settings import PeerSettings
-from replication.peers.withdrawal import FOLLOWED_GROUP, passes
 from replication.raft.messages import Append, Message
 from replication.runtime.actor import Host, MailboxFull, Promise, rejected
 from replication.runtime.environment import Buffer, Environment, Stream, TlsRequired
@@ -44,6 +43,7 @@ _logger = structlog.get_logger("plait.peers")
 
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors or memory."""
+CATALOGUE_GROUP = 0
 PROCESS_BITS = 62
 """Size of the random id that identifies a process."""
 
@@ -86,6 +86,8 @@ class Peers:
         """Latest handshake refusal message for each node, cleared when the node connects."""
         self.withdrawn: set[int] = set()
         """Nodes, possibly including this one, that Raft groups treat as down because their disks hang."""
+        self.on_withdrawal: Callable[[], None] = lambda: None
+        """Called when this node withdraws."""
         self.drops_entries = False
         """Whether to drop appends because the disk cannot take them. Their leaders send them again."""
         self._key = key
@@ -170,12 +172,18 @@ class Peers:
         return self.identity.node_id in self.withdrawn
 
     def set_withdrawn(self, node: int, withdrawn: bool) -> None:
-        """Take this node or a peer out of replication, or back in. See withdrawal.py."""
+        """Take this node or a peer out of replication, or back in.
+
+        No Raft message passes to or from a withdrawn node, so groups elect leaders without waiting for its disk.
+        Its links stay up and carry its clients' requests.
+        """
         before = {each: self._replicates_with(each) for each in self._links}
         (self.withdrawn.add if withdrawn else self.withdrawn.discard)(node)
         for each, replicated in before.items():
             if self._replicates_with(each) != replicated:
                 self._events.node_changed(each, not replicated)
+        if self.has_withdrawn:
+            self.on_withdrawal()
 
     def _replicates_with(self, node: int) -> bool:
         return self.is_up(node) and node not in self.withdrawn and not self.has_withdrawn
@@ -219,9 +227,7 @@ class Peers:
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Queue a Raft message for the group's replica on a node. Delivery is best effort."""
         link = self._links.get(node_id)
-        if link is None or (
-            self.withdrawn and not passes(self.withdrawn, self.identity.node_id, node_id, group_id, message)
-        ):
+        if link is None or (self.withdrawn and (node_id in self.withdrawn or self.has_withdrawn)):
             self.counters.dropped_down += 1
         else:
             link.send(group_id, message)
@@ -321,9 +327,9 @@ class Peers:
         if member is None:
             self.counters.unknown_group += 1
             return
-        if self.withdrawn and not passes(self.withdrawn, node, self.identity.node_id, group, message):
+        if self.withdrawn and (node in self.withdrawn or self.has_withdrawn):
             return
-        if self.drops_entries and type(message) is Append and group != FOLLOWED_GROUP:
+        if self.drops_entries and type(message) is Append and group != CATALOGUE_GROUP:
             return
         try:
             member.receive(node, message)

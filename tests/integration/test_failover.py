@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 import trio
 
+from node.metadata import copier
 from node.node import Node
 from plait.client.client import Client
 from tests.integration.test_cluster_simulated import World, simulate
@@ -128,6 +130,57 @@ async def _hang_a_disk(world: World) -> None:
 @pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_node_with_a_hung_disk_gives_up_its_leaderships_and_forwards_requests(seed: int) -> None:
     simulate(seed, _hang_a_disk)
+
+
+async def _change_the_catalogue_during_a_hang(world: World) -> None:
+    async with world.client() as admin:
+        await admin.topic("events", partitions=6)
+    await _until(lambda: _is_settled(world), 60)
+    hung, *others = sorted(world.nodes.values(), key=lambda node: 0 in _led(node))
+    disk, names = world.disks[hung.node_id], []
+
+    async def create(name: str) -> None:
+        await admin.queue(name)
+        names.append(name)
+        with trio.fail_after(1):
+            assert (await client.describe(name)).name == name
+
+    async with world.client(others[0].node_id) as admin, world.client(hung.node_id) as client:
+        disk.hung = True
+        try:
+            await admin.queue("first")
+            await _until(lambda: hung.peers.has_withdrawn, 10)
+            await create("withdrawn")
+            for node in others:
+                await node.groups.opened[0]._log.snapshot_now()
+            await create("flushed")
+            leader, follower = sorted((node.groups.opened[0] for node in others), key=lambda each: not each.ready)
+            await leader.transfer(follower.replica).wait()
+            await create("transferred")
+            await client.delete(names.pop())
+        finally:
+            disk.hung = False
+        versions = []
+        hung.metadata.on_change = partial(_record_version, hung, hung.metadata.on_change, versions)
+        before, group = hung.metadata.catalogue.version, hung.groups.opened[0]
+        assert group.checkpoint() is None, "the state is ahead of the log"
+        await _until(lambda: _is_settled(world), 60)
+        await create("rejoined")
+        assert [before, *versions] == sorted([before, *versions]), "the catalogue went back"
+    await _until(lambda: _is_settled(world), 60)
+    assert len({node.metadata.snapshot() for node in world.nodes.values()}) == 1
+    assert {topic.name for topic in hung.metadata.catalogue.topics("queue")} == {"first", *names}
+
+
+def _record_version(node: Node, on_change, versions: list[int], result) -> None:
+    versions.append(node.metadata.catalogue.version)
+    on_change(result)
+
+
+@pytest.mark.parametrize("recent_bytes", [0, copier.RECENT_BYTES], ids=["snapshots", "commands"])
+def test_node_with_a_hung_disk_follows_the_catalogue(recent_bytes: int, monkeypatch) -> None:
+    monkeypatch.setattr(copier, "RECENT_BYTES", recent_bytes)
+    simulate(0, _change_the_catalogue_during_a_hang)
 
 
 async def _hang_all_disks(world: World) -> None:

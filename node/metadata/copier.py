@@ -1,0 +1,113 @@
+"""Keeps the catalogue current, in memory, on a node that has withdrawn from replication because its disk hangs.
+
+Raft cannot do that, because a follower must store entries before it acknowledges them. The node still needs the
+catalogue to route its clients' requests, so it polls a peer for the commands that the peer has applied.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import cbor2
+
+from cluster.catalogue.machine import Catalogue
+from plait.wire.errors import PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise, resolved
+from replication.runtime.environment import Environment
+
+CHANNEL = "catalogue-copy"
+"""Requests are [applied index]. Responses are [leader, is a snapshot], with a snapshot or a list of commands."""
+POLL_INTERVAL_NS = 50_000_000
+POLL_TIMEOUT_MS = 2_000
+RECENT_BYTES = 256 * 1024
+"""Size of the latest commands that each node keeps for polls. A node that is further behind gets a snapshot."""
+
+
+class CatalogueCopier:
+    """Polls a peer while this node is withdrawn, and answers the polls of other nodes."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        peers: Peers,
+        catalogue: Catalogue,
+        raft_leader: Callable[[], int],
+        apply: Callable[[int, bytes], object],
+        install: Callable[[bytes], None],
+    ) -> None:
+        self.copied_index = 0
+        """The catalogue has the commands up to this log index, even if the local Raft replica does not."""
+        self._environment = environment
+        self._peers = peers
+        self._catalogue = catalogue
+        self._raft_leader = raft_leader
+        self._apply = apply
+        self._install = install
+        self._polling = False
+        self._reported_leader = 0
+        self._recent: deque[tuple[int, bytes]] = deque()  # (log index, command)
+        self._recent_bytes = 0
+        self._recent_after = 0  # `_recent` has every command after this index
+        peers.serve(CHANNEL, self._serve)
+        peers.on_withdrawal = self._start
+
+    @property
+    def leader(self) -> int:
+        """The node that leads the catalogue, or 0 if that is unknown."""
+        return self._reported_leader or self._raft_leader()
+
+    def on_applied(self, index: int, command: bytes) -> None:
+        self._recent.append((index, command))
+        self._recent_bytes += len(command)
+        while self._recent_bytes > RECENT_BYTES:
+            self._recent_after, oldest = self._recent.popleft()
+            self._recent_bytes -= len(oldest)
+
+    def on_installed(self) -> None:
+        self._recent.clear()
+        self._recent_bytes, self._recent_after = 0, self._catalogue.applied_index
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if head[0] < self._recent_after:
+            return resolved(([self.leader, True], [self._catalogue.snapshot()]))
+        commands = [each for each in self._recent if each[0] > head[0]]
+        return resolved(([self.leader, False], [cbor2.dumps(commands)]))
+
+    def _start(self) -> None:
+        if not self._polling:
+            self._polling = True
+            self._environment.tasks.spawn("catalogue/copy", self._run)
+
+    async def _run(self) -> None:
+        peers, clock = self._peers, self._environment.clock
+        attempts = 0
+        while peers.has_withdrawn or not self._raft_leader():
+            attempts += 1
+            if sources := [node for node in peers.nodes_up() if node not in peers.withdrawn]:
+                await self._poll(self.leader if self.leader in sources else sources[attempts % len(sources)])
+            await clock.sleep_until(clock.monotonic_ns() + POLL_INTERVAL_NS)
+        self._polling, self._reported_leader = False, 0
+
+    async def _poll(self, node: int) -> None:
+        catalogue = self._catalogue
+        request = self._peers.call(node, CHANNEL, [catalogue.applied_index], timeout_ms=POLL_TIMEOUT_MS)
+        try:
+            (leader, is_snapshot), payload = await request.wait()
+        except PlaitError:  # includes older nodes, which do not serve the channel
+            self._reported_leader = 0
+            return
+        own = self._peers.identity.node_id
+        self._reported_leader = leader if leader != own else 0
+        if self._raft_leader() == own:
+            return  # a leader returns each command's result to its submitter, so it must apply them itself
+        self.copied_index = catalogue.applied_index  # Raft may have applied more during the poll
+        if is_snapshot:
+            self._install(bytes(payload))
+        else:
+            for index, command in cbor2.loads(payload):
+                self._apply(index, command)
+        self.copied_index = catalogue.applied_index
