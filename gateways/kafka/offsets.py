@@ -69,7 +69,7 @@ async def _fetch_group(request: Request, group: Any) -> Response:
         topic_ids = [view.topic_id for view in views if isinstance(view, TopicView)]
         found = _Offsets(request, await request.broker.kafka_groups.fetch(group.group_id, topic_ids).wait())
     except PlaitError as error:
-        code = request.code(error)
+        code = _fetch_error_code(request, error)
         failed = [  # version 1 has no error code for the group
             _topic(request, topic, [_fetched_row(number, code) for number in topic.partition_indexes])
             for topic in (group.topics if request.version < 2 else ())
@@ -81,6 +81,20 @@ async def _fetch_group(request: Request, group: Any) -> Response:
             for topic, view in zip(group.topics, views, strict=True)
         ]
     }
+
+
+def _fetch_error_code(request: Request, error: PlaitError) -> Code:
+    """Report a missing coordinator in a way that every client retries.
+
+    After NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE, librdkafka does not fetch the offsets again, and so reads
+    nothing until its next rebalance. Any node can forward the retry, unless it is cut off from the others.
+    """
+    code = request.code(error)
+    if code not in (Code.NOT_COORDINATOR, Code.COORDINATOR_NOT_AVAILABLE):
+        return code
+    if not request.broker.topology.controller(request.session.options.listener):
+        request.session.disconnect("this node cannot reach the group's coordinator")
+    return Code.COORDINATOR_LOAD_IN_PROGRESS
 
 
 async def _fetch_all(request: Request, group: str) -> list[Response]:

@@ -9,7 +9,7 @@ from confluent_kafka.admin import AdminClient
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
 from gateways.kafka.schemas.metadata import FIND_COORDINATOR
-from gateways.kafka.schemas.offsets import OFFSET_DELETE
+from gateways.kafka.schemas.offsets import OFFSET_DELETE, OFFSET_FETCH
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.test_offsets import commit, fetch
@@ -203,3 +203,29 @@ def test_a_rebalance_survives_the_loss_of_the_coordinator(cluster, name, consume
             assert commit(raw, f"{name}-other", {"name": name}, (0, 1, "m"), **member) == [Code.NONE]
             assert fetch(raw, f"{name}-other") == [(0, 1, "m", Code.NONE)]
             assert heartbeat(raw, f"{name}-other", "b", 1).error_code == Code.UNKNOWN_MEMBER_ID
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_consumer_starts_although_its_first_offset_fetch_found_no_coordinator(cluster, name, consume, protocol):
+    """librdkafka never asks again after NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE."""
+    with cluster.native() as client:
+        client.topic(name).publish(b"first")
+    with cluster.nodes[0].raw() as raw:
+        coordinator = cluster.node(wait_until(lambda: max(0, raw.call(FIND_COORDINATOR, 2, key=name).node_id)))
+    others = [node for node in cluster.nodes if node is not coordinator]
+
+    def lose_the_majority(consumer, partitions):
+        for node in others:
+            node.kill()
+
+    consumer = consume(cluster, name, name, auto_offset_reset="earliest", group_protocol=protocol)
+    consumer.subscribe([name], on_assign=lose_the_majority)
+    wait_until(lambda: consumer.poll(0.1) or not others[0].alive)
+    with coordinator.raw() as raw:  # fails after the consumer's request has
+        response = raw.call(OFFSET_FETCH, 7, group_id=name, topics=[{"name": name, "partition_indexes": [0]}])
+    assert response is None, "a node that is cut off closes the connection"
+    for node in others:
+        node.spawn()
+    record = wait_until(lambda: consumer.poll(0.1))
+    assert (record.error(), record.value()) == (None, b"first")
