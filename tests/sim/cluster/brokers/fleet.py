@@ -45,8 +45,8 @@ class FleetWorld(BrokerWorld):
 
     def follow(self, group: int, core: RaftCore, log: GroupLog, life: Process) -> None:
         """See Cluster."""
-        super().follow(group, core, log, life)
         self._memberships.watch(group, core)
+        super().follow(group, core, log, life)  # the reference model must be the outermost observer
 
     def member_boxes(self) -> list[BrokerBox]:
         """The machines whose nodes are of the cluster and serve."""
