@@ -85,7 +85,9 @@ class _Witness:
         """See RaftCore.observer."""
         if self._others is not None:
             self._others(name, arguments)
-        if self.sees:
+        # A node may get a message for the replica that will replace this one. The core drops it.
+        is_dropped = name == "step" and arguments[0].target != self._core.replica
+        if self.sees and not is_dropped:
             self._judge.recorder.observed(self._core, self._log, name, arguments)
 
     @property

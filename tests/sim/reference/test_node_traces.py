@@ -12,7 +12,7 @@ from tests.sim.cluster.layers import run_any
 from tests.sim.cluster.plan import draw
 from tests.sim.cluster.runner import run_batch
 
-SEEDS = {"groups": range(20), "brokers": range(2, 4)}
+SEEDS = {"groups": range(20), "brokers": range(2, 4), "fleets": range(2)}
 """By layer, the runs that are judged; scripts/simulate --validate judges as many as one likes."""
 
 
