@@ -4,6 +4,7 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 from confluent_kafka import Producer, TopicPartition
@@ -86,7 +87,8 @@ def test_a_new_leader_spares_the_active_segment(cluster, name):
         [{"key": b"a", "value": b"", "timestamp": now_ms - age} for age in (HOUR_MS,) * 3 + (0,) * 3],
     )
     cluster.leader(name).kill()
-    wait_until(lambda: not next(iter(alter(admin, name, "SET", "cleanup.policy", "compact").values())).exception())
+    compact = partial(alter, admin, name, "SET", "cleanup.policy", "compact", request_timeout=5)
+    wait_until(lambda: not next(iter(compact().values())).exception())  # it may wait for the killed node
     assert wait_until(lambda: (offsets := read(cluster, name))[0] and offsets) == [2, 3, 4, 5]
 
 
