@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from cluster.admission.limit_log import LimitLog
-from cluster.admission.limits import NodePressure
+from cluster.admission.limits import NodePressure, Storage
 from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
 from cluster.model.account_commands import AccountCommand, EnableAuthentication
@@ -237,7 +237,7 @@ class Node:
             self.groups.leadership_log,
             lambda: self.metadata.catalogue.settings,
             settings.memory_bytes_max,
-            self._disk_alarms.update,
+            self._on_disk_sampled,
             has_peers=lambda: bool(self.peers.nodes_known()),
             shares_space=settings.shares_space,
         )
@@ -582,6 +582,10 @@ class Node:
         self._announcements.on_leadership(group, leads)
         if leads and self.replicas.strings(group.group):
             self.broker.strings.reconcile(None)
+
+    def _on_disk_sampled(self, now_ns: int, storage: Storage, hung: bool, backlogged: bool) -> None:
+        self._disk_alarms.update(now_ns, storage, hung, backlogged)
+        self.metadata.copier.set_stalled(self.store.watchdog.is_stalled and bool(self.peers.nodes_known()))
 
     def _on_catalogue_leadership(self) -> None:
         replica = self.metadata.replica

@@ -92,7 +92,7 @@ def _fetch_error_code(request: Request, error: PlaitError) -> Code:
     code = request.code(error)
     if code not in (Code.NOT_COORDINATOR, Code.COORDINATOR_NOT_AVAILABLE):
         return code
-    if not request.broker.topology.controller(request.session.options.listener):
+    if request.session.state(Topics).seems_cut_off():
         request.session.disconnect("this node cannot reach the group's coordinator")
     return Code.COORDINATOR_LOAD_IN_PROGRESS
 

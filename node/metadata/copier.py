@@ -1,4 +1,4 @@
-"""Keeps the catalogue current, in memory, on a node that has withdrawn from replication because its disk hangs.
+"""Keeps the catalogue current, in memory, on a node whose disk is stalled or hung.
 
 Raft cannot do that, because a follower must store entries before it acknowledges them. The node still needs the
 catalogue to route its clients' requests, so it polls a peer for the commands that the peer has applied.
@@ -28,7 +28,7 @@ RECENT_BYTES = 256 * 1024
 
 
 class CatalogueCopier:
-    """Polls a peer while this node is withdrawn, and answers the polls of other nodes."""
+    """Polls a peer while this node's disk is stalled, and answers the polls of other nodes."""
 
     def __init__(
         self,
@@ -47,13 +47,12 @@ class CatalogueCopier:
         self._raft_leader = raft_leader
         self._apply = apply
         self._install = install
-        self._polling = False
+        self._polling = self._is_stalled = False
         self._reported_leader = 0
         self._recent: deque[tuple[int, bytes]] = deque()  # (log index, command)
         self._recent_bytes = 0
         self._recent_after = 0  # `_recent` has every command after this index
         peers.serve(CHANNEL, self._serve)
-        peers.on_withdrawal = self._start
 
     @property
     def leader(self) -> int:
@@ -77,15 +76,16 @@ class CatalogueCopier:
         commands = [each for each in self._recent if each[0] > head[0]]
         return resolved(([self.leader, False], [cbor2.dumps(commands)]))
 
-    def _start(self) -> None:
-        if not self._polling:
+    def set_stalled(self, is_stalled: bool) -> None:
+        self._is_stalled = is_stalled
+        if is_stalled and not self._polling:
             self._polling = True
             self._environment.tasks.spawn("catalogue/copy", self._run)
 
     async def _run(self) -> None:
         peers, clock = self._peers, self._environment.clock
         attempts = 0
-        while peers.has_withdrawn or not self._raft_leader():
+        while self._is_stalled or not self._raft_leader():
             attempts += 1
             if sources := [node for node in peers.nodes_up() if node not in peers.withdrawn]:
                 await self._poll(self.leader if self.leader in sources else sources[attempts % len(sources)])

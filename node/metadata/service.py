@@ -90,7 +90,7 @@ class Metadata:
         self._tasks = environment.tasks
         self._peers = peers
         self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version)
-        self._copier = CatalogueCopier(
+        self.copier = CatalogueCopier(
             environment, peers, self.catalogue, self._raft_leader, self.apply_command, self._install_snapshot
         )
         self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
@@ -106,7 +106,7 @@ class Metadata:
     @property
     def leader(self) -> int:
         """The node that leads the catalogue, or 0 if that is unknown."""
-        return self._copier.leader
+        return self.copier.leader
 
     # Operations
 
@@ -258,10 +258,13 @@ class Metadata:
         if not leader:
             await self.replica.read_index().wait()
             return
+        cause = f"the catalogue's leader, node {leader}, did not answer"
         try:
-            await self.wait_for_version(await self._rpc.read(leader))
-        except OutcomeUnknown as error:  # a read changes nothing, so its outcome is never unknown
-            raise Unavailable(f"the catalogue's leader, node {leader}, did not answer; nothing was done: {error}")
+            version = await self._rpc.read(leader)
+            cause = f"node {self.node_id} is behind the catalogue's leader"
+            await self.wait_for_version(version)
+        except OutcomeUnknown:  # a read changes nothing, so its outcome is never unknown
+            raise Unavailable(f"{cause}; nothing was done; try again") from None
 
     def broadcast_commit(self) -> None:
         """Send the commit index to followers now, using a ReadIndex round, instead of with the next heartbeat.
@@ -276,10 +279,10 @@ class Metadata:
 
     def apply_command(self, index: int, command: bytes) -> Result | None:
         """Apply a committed command, unless it was copied from a peer, and notify listeners of any change."""
-        if index <= self._copier.copied_index:
+        if index <= self.copier.copied_index:
             return None
         result = self.catalogue.apply_command(index, command)
-        self._copier.on_applied(index, command)
+        self.copier.on_applied(index, command)
         if result.changed:
             self._wake_waiters()
             self.on_change(result)
@@ -287,14 +290,14 @@ class Metadata:
 
     def snapshot(self) -> bytes | None:
         group = self.replica.group
-        is_ahead_of_log = group is not None and group.applied_index < self._copier.copied_index
+        is_ahead_of_log = group is not None and group.applied_index < self.copier.copied_index
         return None if is_ahead_of_log else self.catalogue.snapshot()
 
     def restore(self, state: bytes) -> RestoreCallback:
         return partial(self._install_snapshot, state)
 
     def _install_snapshot(self, state: bytes) -> None:
-        copier = self._copier
+        copier = self.copier
         if not self.catalogue.restore(state, min_index=copier.copied_index):
             copier.copied_index = self.catalogue.applied_index  # Raft applies the log again from the snapshot
             return

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import structlog
@@ -43,6 +44,7 @@ _logger = structlog.get_logger("plait.peers")
 
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors or memory."""
+SAVE_RETRY_MS = 1_000
 CATALOGUE_GROUP = 0
 PROCESS_BITS = 62
 """Size of the random id that identifies a process."""
@@ -86,10 +88,9 @@ class Peers:
         """Latest handshake refusal message for each node, cleared when the node connects."""
         self.withdrawn: set[int] = set()
         """Nodes, possibly including this one, that Raft groups treat as down because their disks hang."""
-        self.on_withdrawal: Callable[[], None] = lambda: None
-        """Called when this node withdraws."""
         self.drops_entries = False
         """Whether to drop appends because the disk cannot take them. Their leaders send them again."""
+        self._unsaved: dict[int, Promise[None]] = {}  # peers whose incarnations are still being saved
         self._key = key
         self._host = host
         self._links: dict[int, PeerLink] = {}
@@ -177,16 +178,23 @@ class Peers:
         No Raft message passes to or from a withdrawn node, so groups elect leaders without waiting for its disk.
         Its links stay up and carry its clients' requests.
         """
+        with self._notifying_groups():
+            (self.withdrawn.add if withdrawn else self.withdrawn.discard)(node)
+
+    @contextmanager
+    def _notifying_groups(self) -> Iterator[None]:
+        """Report the nodes that the block takes out of replication as down, and those that it takes in as up."""
         before = {each: self._replicates_with(each) for each in self._links}
-        (self.withdrawn.add if withdrawn else self.withdrawn.discard)(node)
+        yield
         for each, replicated in before.items():
             if self._replicates_with(each) != replicated:
                 self._events.node_changed(each, not replicated)
-        if self.has_withdrawn:
-            self.on_withdrawal()
 
     def _replicates_with(self, node: int) -> bool:
-        return self.is_up(node) and node not in self.withdrawn and not self.has_withdrawn
+        return self.is_up(node) and not self._is_excluded(node)
+
+    def _is_excluded(self, node: int) -> bool:
+        return node in self.withdrawn or node in self._unsaved or self.has_withdrawn
 
     def nodes_up(self) -> list[int]:
         """Return the sorted ids of the live peers, excluding this node."""
@@ -227,7 +235,7 @@ class Peers:
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Queue a Raft message for the group's replica on a node. Delivery is best effort."""
         link = self._links.get(node_id)
-        if link is None or (self.withdrawn and (node_id in self.withdrawn or self.has_withdrawn)):
+        if link is None or ((self.withdrawn or self._unsaved) and self._is_excluded(node_id)):
             self.counters.dropped_down += 1
         else:
             link.send(group_id, message)
@@ -301,12 +309,32 @@ class Peers:
         return self.incarnations.get(node, Incarnation(0))
 
     async def persist_incarnation(self, identity: Identity) -> None:
-        if self.last_incarnation(identity.node_id) == identity.incarnation:
+        """If the disk hangs, connect anyway, but pass no Raft messages until the incarnation is saved."""
+        node = identity.node_id
+        if self.last_incarnation(node) == identity.incarnation:
             return
-        try:
-            await self.save_incarnation(identity.node_id, identity.incarnation)
-        except OSError as error:
-            raise Refusal("disk", f"cannot persist the incarnation of node {identity.node_id}: {error}") from error
+        saved: Promise[None] = Promise()
+        self.environment.tasks.spawn(f"peer/{node}/save", self._save, node, identity.incarnation, saved)
+        with trio.move_on_after(self.settings.handshake_ms / 2_000):
+            await saved.wait()
+        if not saved.done:
+            with self._notifying_groups():
+                self._unsaved[node] = saved
+
+    async def _save(self, node: int, incarnation: Incarnation, saved: Promise[None]) -> None:
+        clock = self.environment.clock
+        while not saved.done:
+            try:
+                await self.save_incarnation(node, incarnation)
+                saved.resolve(None)
+            except OSError as error:
+                if self._unsaved.get(node) is saved:  # it is too late to refuse the connection
+                    await clock.sleep_until(clock.monotonic_ns() + SAVE_RETRY_MS * NS_PER_MS)
+                else:
+                    saved.reject(Refusal("disk", f"cannot persist the incarnation of node {node}: {error}"))
+        if self._unsaved.get(node) is saved:
+            with self._notifying_groups():
+                del self._unsaved[node]
 
     def awaits_confirm(self, node: int, kind: str) -> bool:
         return (node, kind) in self._awaiting_confirm
@@ -317,7 +345,7 @@ class Peers:
 
     def node_changed(self, node: int, up: bool) -> None:
         self.withdrawn.discard(node)  # the node reports its state on each new connection
-        if not (up and self.has_withdrawn):
+        if not (up and self._is_excluded(node)):
             self._events.node_changed(node, up)
         for callback in self.on_node:
             callback(node, up)
@@ -327,7 +355,7 @@ class Peers:
         if member is None:
             self.counters.unknown_group += 1
             return
-        if self.withdrawn and (node in self.withdrawn or self.has_withdrawn):
+        if (self.withdrawn or self._unsaved) and self._is_excluded(node):
             return
         if self.drops_entries and type(message) is Append and group != CATALOGUE_GROUP:
             return

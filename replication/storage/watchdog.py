@@ -29,6 +29,10 @@ class DiskWatchdog:
         self.backlogged = False
         """Whether the WAL is stalled with so much data in memory that the node must accept no more."""
 
+    @property
+    def is_stalled(self) -> bool:
+        return self.hung or self.waited_ms >= STALL_MS
+
     def sample(self, now_ns: int, has_peers: bool) -> None:
         """Update the state. Call this several times per second."""
         wal, settings = self._wal, self._settings

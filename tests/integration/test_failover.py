@@ -149,6 +149,8 @@ async def _change_the_catalogue_during_a_hang(world: World) -> None:
         disk.hung = True
         try:
             await admin.queue("first")
+            await trio.sleep(1.5)
+            await create("stalled")
             await _until(lambda: hung.peers.has_withdrawn, 10)
             await create("withdrawn")
             for node in others:

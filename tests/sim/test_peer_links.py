@@ -150,6 +150,37 @@ def test_restart_with_same_or_later_incarnation_reports_down_then_up(life: int) 
     play(story)
 
 
+@pytest.mark.parametrize("fails_once", [False, True])
+def test_restarted_peer_connects_while_the_disk_hangs_but_replicates_only_after(fails_once: bool) -> None:
+    async def story(world: PeerWorld) -> None:
+        a, b = await world.start(1), await world.start(2, life=1)
+        thawed, errors = trio.Event(), [OSError("no space")] * fails_once
+
+        async def save(node: int, found: Incarnation) -> None:
+            await thawed.wait()
+            if errors:
+                raise errors.pop()
+
+        b.connect(1)
+        await until(lambda: linked(a, b))
+        a.peers.save_incarnation = save
+        a.member(7)
+        world.kill(b)
+        b = await world.start(2, life=2)
+        b.connect(1)
+        await until(lambda: linked(a, b))
+        await trio.sleep(10)
+        await told(a, 7, ("down", 2))
+        dropped = a.peers.counters.dropped_down
+        a.peers.send(7, 2, Heartbeat(1, 2, 1, 0, 0))
+        assert a.peers.counters.dropped_down == dropped + 1
+        thawed.set()
+        await told(a, 7, ("down", 2), ("up", 2))
+        assert not errors
+
+    play(story)
+
+
 def test_node_with_a_stale_disk_is_rejected_with_a_reason() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2, life=5)
