@@ -1,6 +1,6 @@
 """Quiescence: idle Raft groups stop their heartbeats and timers.
 
-After several idle heartbeats with all live followers caught up, the leader sends Quiesce, and quiesces once they
+After an idle heartbeat with all live followers caught up, the leader sends Quiesce, and quiesces once they
 all agree. A new message or request wakes the group, as does losing its leader or quorum, or a member's return.
 
 Quiesced replicas rely on the peer links to detect a failed leader or a lost quorum. Safety does not depend on

@@ -34,8 +34,11 @@ class RaftSettings:
     """Maximum pending ReadIndex requests per group. Further reads are rejected."""
     promotion_entries: int = 1_024
     """Maximum entries that a learner may be behind when it is promoted to voter."""
-    quiet_beats: int = 5
-    """Number of heartbeat intervals without activity after which a group pauses its heartbeats."""
+    quiet_beats: int = 1
+    """Number of heartbeat intervals without activity after which a group pauses its heartbeats.
+
+    Quiescing costs one round of messages, like a heartbeat, so waiting longer only slows nodes with many groups.
+    """
     sleeps: bool = True
     """Whether idle groups quiesce, stopping their heartbeats and timers."""
     yields: bool = True

@@ -37,7 +37,6 @@ def settings_of(shape: Shape) -> Settings:
         uncommitted_bytes=40_000,
         reads_waiting=100,
         promotion_entries=64,
-        quiet_beats=3,
         sleeps=shape.sleeps,
     )
     storage = StorageSettings(
