@@ -362,7 +362,7 @@ class RunMap(Generic[V]):
 
     def _own(self, block: int) -> None:
         """Copy a block that is shared with a frozen view, so that it can be changed."""
-        if not self._count:
+        if self._keys is _NO_KEYS:
             self._allocate()
             return
         self._keys[block] = self._keys[block][:]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import pairwise, permutations
 from struct import pack
 
 import pytest
@@ -79,6 +79,21 @@ def test_filling_gives_the_same_map(assignments: list[tuple[int, int, str | None
         filled.assign(first, first + length, value)
         assert list(filled) == list(made)
         assert len(filled) == len(made)
+
+
+@pytest.mark.parametrize("step", [1, 2])
+def test_frozen_map_can_be_emptied_in_any_order(step: int) -> None:
+    """The last run may end in another block than it begins in."""
+    offsets = range(0, 6 * step, step)
+    for order in permutations(offsets):
+        made: RunMap[int] = RunMap()
+        for offset in offsets:
+            made.assign(offset, offset, offset)
+        for at, offset in enumerate(order, 1):
+            made.freeze()
+            made.assign(offset, offset, None)
+            assert list(made) == [(each, each, each) for each in sorted(order[at:])]
+    assert list(RunMap()) == []
 
 
 def test_a_cleared_map_is_empty() -> None:
