@@ -490,7 +490,7 @@ class Node:
         deleted = metadata.catalogue.group_is_deleted
         leaders = LeaderCache(self.node_id, replicas.group, metadata.leader_hints.nodes_of)
         rpc = self.rpc = RpcClient(
-            leaders, replicas, replicas.leads, deleted, peers, environment.tasks, environment.clock
+            leaders, replicas, replicas.leads, metadata.catalogue, peers, environment.tasks, environment.clock
         )
         self._dead_letter_probe = self._auto_deleter.probe = DeadLetterProbe(metadata, rpc)
         replicas.coordinators.send_marker = lambda group, *fields: rpc.call(group, TransactionMarkerRpc(*fields))

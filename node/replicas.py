@@ -47,7 +47,7 @@ from node.strings.replica import StringReplica
 from node.structures.shared_event import set_and_share
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""

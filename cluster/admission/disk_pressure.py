@@ -6,7 +6,7 @@ The level rises immediately, and falls only after more space has been free for R
 from __future__ import annotations
 
 from cluster.admission.limits import Storage
-from cluster.admission.rates import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 
 RECOVERY_MS = 5_000
 """How long free space must stay higher before the pressure level falls."""

@@ -16,8 +16,6 @@ from plait.wire.errors import LimitReached, Overloaded
 RECENT_MS = 60_000
 """How long `describe` shows a refusal."""
 CAUSE_CHARACTERS = 300
-COUNTED = "counted"
-"""The detail that marks an error as counted. Clients do not see it."""
 _BACKPRESSURE = frozenset(get_args(Reason))
 _NAMES = {
     "asks": "peer_requests",
@@ -39,7 +37,7 @@ def limit_name(error: Exception | None) -> str:
     """Return the name of the limit that caused an error, or an empty string."""
     if not isinstance(error, LimitReached | Overloaded):
         return ""
-    reason = str(error.details.get("reason", "other"))
+    reason = error.reason or "other"
     return _NAMES.get(reason, reason)
 
 
@@ -47,8 +45,8 @@ class LimitCounts(Counter[str]):
     """How often each limit was reached on one node."""
 
     def count(self, error: Exception | None) -> None:
-        if isinstance(error, LimitReached | Overloaded) and COUNTED not in error.details:
-            error.details[COUNTED] = True
+        if isinstance(error, LimitReached | Overloaded) and not error.counted:
+            error.counted = True
             if name := limit_name(error):
                 self[name] += 1
 

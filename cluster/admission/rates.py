@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from replication.runtime.environment import NS_PER_MS
+
 NS_PER_S = 1_000_000_000
-NS_PER_MS = 1_000_000
 
 BURST_MS = 1_000
 """A full token bucket holds the tokens that accumulate in this time."""

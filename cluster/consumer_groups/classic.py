@@ -154,7 +154,7 @@ class ClassicGroups:
                 leaving[member_id] = self.member(command.group, member_id, instance_id)
                 reasons.append("")
             except StaleGeneration as error:
-                reasons.append(error.details["reason"])
+                reasons.append(error.reason)
         if leaving:
             self._remove(group, leaving, command.log_time_ms)
         return reasons

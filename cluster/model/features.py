@@ -52,6 +52,10 @@ _DESCRIPTIONS = {
 def check_features(needed: int, supported: int) -> None:
     """Raise Unavailable if the cluster's feature level is below `needed`."""
     if supported < needed:
-        raise Unavailable(
-            f"not every node of the cluster supports {_DESCRIPTIONS[needed]}; nothing was done: upgrade the others"
-        )
+        raise feature_error(needed)
+
+
+def feature_error(needed: int) -> Unavailable:
+    return Unavailable(
+        f"not every node of the cluster supports {_DESCRIPTIONS[needed]}; nothing was done: upgrade the others"
+    )

@@ -8,7 +8,7 @@ close the channel or the connection.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import trio
@@ -17,7 +17,7 @@ from gateways.amqp import frames, methods
 from gateways.amqp.codec import Method, encode_method, name_of
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.parser import Command, Publish
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise, all_of
 
 if TYPE_CHECKING:
     from gateways.amqp.session import Session
@@ -136,7 +136,7 @@ class Channel:
     async def wait_in_flight(self) -> None:
         """Wait until the publishes and acknowledgements so far have committed or failed."""
         while (promise := self._in_flight()) is not None:
-            await all_done([promise]).wait()
+            await all_of([promise]).wait()
 
     # called by the session
 
@@ -175,7 +175,7 @@ class Channel:
         backlog, self._backlog = self._backlog or (), None
         closing = [state.close() for state in list(self._states.values())]
         self._states.clear()
-        all_done(closing).then(lambda _: self.released.resolve(None))
+        all_of(closing).then(lambda _: self.released.resolve(None))
         for command, size_bytes in backlog:
             self.session.unhold(size_bytes)
             if isinstance(command, methods.ChannelClose):
@@ -244,22 +244,6 @@ class Channel:
 
 def _method_of(command: Command) -> type[Method]:
     return methods.BasicPublish if isinstance(command, Publish) else type(command)
-
-
-def all_done(promises: Iterable[Promise[Any] | None]) -> Promise[None]:
-    """Return a promise that resolves when all the given ones have resolved or failed."""
-    waiting = {promise for promise in promises if promise is not None}
-    result: Promise[None] = Promise()
-
-    def done(promise: Promise[Any]) -> None:
-        waiting.discard(promise)
-        if not waiting:
-            result.resolve(None)
-
-    for promise in list(waiting):
-        promise.then(done)
-    done(result)
-    return result
 
 
 def _close(channel: Channel, _: methods.ChannelClose) -> None:

@@ -15,7 +15,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.parser import Publish
 from node.broker import FlowControl, is_buffer_full, is_queue_full
 from plait.wire.errors import NotFound, Overloaded, PermissionDenied, PlaitError, StorageFull
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.runtime.turn import Stage
 
 Store = Callable[[FlowControl], Promise[int]]
@@ -107,7 +107,7 @@ class PublishTracker(ChannelState):
         exchange = publish.method.exchange
         if isinstance(error, NotFound) and exchange:
             raise self.channel.not_found("exchange", exchange)
-        if isinstance(error, PermissionDenied) and error.details.get("internal"):
+        if isinstance(error, PermissionDenied) and error.internal:
             reason = f"cannot publish to internal {self.channel.describe('exchange', exchange)}"
             raise AmqpError(Code.ACCESS_REFUSED, reason)
         if not (isinstance(error, PlaitError) and error.retriable):
@@ -132,4 +132,4 @@ class PublishTracker(ChannelState):
 def _blocked_reason(error: PlaitError) -> str:
     if isinstance(error, StorageFull):
         return "low on disk"
-    return "low on memory" if error.details.get("reason") == "memory" else "overloaded"
+    return "low on memory" if error.reason == "memory" else "overloaded"

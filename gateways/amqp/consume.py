@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from gateways.amqp import methods
-from gateways.amqp.channel import Channel, Handlers, all_done
+from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.consume_queue import Gets, QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.errors import AmqpError, Code
@@ -11,6 +11,7 @@ from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
 from plait.wire.queue_arguments import declared_arguments, is_quorum
+from replication.runtime.promise import all_of
 
 LIVE_PREFETCH_CLIENT = "py-amqp"
 """Celery's client. Celery raises the prefetch limit for each countdown task that it holds, and expects this to
@@ -51,7 +52,7 @@ async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
 async def _cancel(channel: Channel, method: methods.BasicCancel) -> None:
     consumers = channel.state(Consumers)
     if (consumer := consumers.by_tag.get(method.consumer_tag)) is not None:
-        await all_done([consumers.remove(consumer)]).wait()
+        await all_of([consumers.remove(consumer)]).wait()
     if not method.no_wait:
         channel.send(methods.BasicCancelOk(method.consumer_tag))
 

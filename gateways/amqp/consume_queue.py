@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from gateways.amqp import methods
-from gateways.amqp.channel import Channel, ChannelState, all_done
+from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.consume_unacked import Item
 from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_GROWN_MAX, Consumer, Consumers, integer_argument
 from gateways.amqp.errors import AmqpError, Code
@@ -18,7 +18,7 @@ from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords,
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from plait.wire.queue_arguments import ATTRIBUTE_PREFIX
 from plait.wire.records import Record, iterate_run
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise, all_of
 
 WRITE_BYTES = 64 * 1024
 """Size of the messages that a consumer writes before it checks the write buffer again."""
@@ -45,7 +45,7 @@ class QueueConsumer(Consumer):
         options = ConsumerOptions(self._limit(), 0, client, self._priority, self._exclusive, hold=True)
         attaching = self.channel.broker.consumers.attach(self.queue, "", options, self._on_leased, self._on_closed)
         attaching.then(self._on_attached)
-        await all_done([attaching]).wait()
+        await all_of([attaching]).wait()
         if error := attaching.error or self._error:
             raise _explain(self.channel, self.queue, error)
         if not self._has_own_timeout:
@@ -86,7 +86,7 @@ class QueueConsumer(Consumer):
             return None
         # With `keep`, settlements that are still on their way remain valid.
         keep = self.no_ack or not self.channel.closed
-        return all_done([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
+        return all_of([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
 
     def _limit(self) -> int:
         limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
@@ -226,7 +226,7 @@ def _explain(channel: Channel, queue: str, error: Exception) -> Exception:
         return channel.not_found("queue", queue)
     if isinstance(error, WrongKind):
         return AmqpError(Code.NOT_IMPLEMENTED, f"basic.get not supported by stream queues {name}")
-    reason = error.details.get("reason") if isinstance(error, PlaitError) else None
+    reason = error.reason if isinstance(error, PlaitError) else None
     if reason == "exclusive_queue":
         return locked(channel, queue)
     if reason == "single_active_consumer":

@@ -9,12 +9,12 @@ from typing import Any, Protocol
 
 import trio
 
-from gateways.amqp.channel import Channel, all_done
+from gateways.amqp.channel import Channel
 from gateways.amqp.errors import AmqpError, Code
-from replication.runtime.actor import Promise
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, all_of
 from replication.runtime.turn import Stage
 
-NS_PER_MS = 1_000_000
 _NEVER_NS = 1 << 126
 
 Item = tuple[int, int, int]
@@ -113,7 +113,7 @@ class Unacked:
 
     def settled(self) -> Promise[None]:
         """Return a promise that resolves when the settlements so far have committed."""
-        return all_done(self._settling)
+        return all_of(self._settling)
 
     def close(self) -> list[Delivery]:
         """Stop the timer, and remove and return all deliveries."""
@@ -130,7 +130,7 @@ class Unacked:
         except Exception as error:  # this runs at the end of a turn, which a gateway bug must not stop
             self._channel.fail(error)
         only = calls[0] if len(calls) == 1 else None
-        (only or all_done(calls)).then(settled.complete_from)
+        (only or all_of(calls)).then(settled.complete_from)
 
     def _set_timer(self, deadline_ns: int) -> None:
         self._timer.cancel()

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from gateways.amqp import frames, methods
-from gateways.amqp.channel import Channel, ChannelState, all_done
+from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.consume_unacked import Delivery, Item, Unacked
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.tables import Table
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise, all_of
 
 PREFETCH_DEFAULT = 2_000
 """The prefetch limit of a consumer that sets none, as for RabbitMQ's quorum queues."""
@@ -186,7 +186,7 @@ class Consumers(ChannelState):
             with self.channel.session.env.turn:
                 self.unacked.settle([each for each in deliveries if not isinstance(each[0], Consumer)], "return")
                 ends = [consumer.stop() for consumer in consumers]
-                all_done([self.unacked.settled(), *ends]).then(closed.complete_from)
+                all_of([self.unacked.settled(), *ends]).then(closed.complete_from)
 
         self.unacked.settled().then(requeue)
         return closed

@@ -42,7 +42,7 @@ async def _create(channel: Channel, name: str, method: methods.ExchangeDeclare) 
             ExchangeInfo(name, method.type, *flags, plain_value(method.arguments))
         ).wait()
     except AlreadyExists as error:
-        field, received, current = (error.details[each] for each in ("field", "received", "current"))
+        field, received, current = error.field, error.received, error.current
         raise AmqpError(
             Code.PRECONDITION_FAILED,
             f"inequivalent arg '{_ARGUMENT_OF.get(field, field)}' for {channel.describe('exchange', name)}: "
@@ -106,11 +106,11 @@ def _binding_errors(channel: Channel, binding: BindingInfo) -> Iterator[None]:
     except InUse:
         raise locked(channel, binding.destination) from None
     except NotFound as error:
-        if "exchange" in error.details:
-            raise channel.not_found("exchange", error.details["exchange"]) from None
+        if error.exchange is not None:
+            raise channel.not_found("exchange", error.exchange) from None
         raise channel.not_found("queue", binding.destination) from None
     except BadRequest as error:
-        if error.details.get("argument") != MATCH:
+        if error.argument != MATCH:
             raise
         reason = f"Invalid x-match field value {binding.arguments[MATCH]!r:.60}; expected {', '.join(MATCHES)}"
         raise AmqpError(Code.PRECONDITION_FAILED, reason) from None

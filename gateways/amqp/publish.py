@@ -12,7 +12,7 @@ from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
 from node.broker import FlowControl
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 def _publish(channel: Channel, publish: Publish) -> None:

@@ -11,7 +11,7 @@ from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, SettingInvalid, Unavailable
 from plait.wire.queue_arguments import Declaration, parse_declaration, rejects_to_dead_letters
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 COUNT_MAX = 2**32 - 1
 DECLARE_ATTEMPTS = 5

@@ -17,7 +17,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.properties import decode_properties, encode_properties
 from gateways.amqp.session import SessionState
 from gateways.amqp.tables import long, read_long, short
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 REPLY_QUEUE = "amq.rabbitmq.reply-to"
 REPLY_QUEUE_BYTES = REPLY_QUEUE.encode()

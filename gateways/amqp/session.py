@@ -10,7 +10,7 @@ import trio
 
 from cluster.admission.input_budget import HeldInput
 from gateways.amqp import frames, handshake, methods
-from gateways.amqp.channel import Channel, Handlers, all_done
+from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.codec import Method, encode_method
 from gateways.amqp.errors import AmqpError, Code, translate
 from gateways.amqp.limits import (
@@ -29,8 +29,8 @@ from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise, all_of
 
 PROTOCOL_HEADERS = (frames.PROTOCOL_HEADER, b"AMQP\1\1\0\x09")
 
@@ -350,7 +350,7 @@ class Session:
         if not self._draining:
             self._draining = True
             self._adjust()
-            all_done([channel.drain() for channel in list(self._channels.values())]).then(lambda _: then())
+            all_of([channel.drain() for channel in list(self._channels.values())]).then(lambda _: then())
 
     def _confirm_close(self, _: Promise[None]) -> None:
         self.send(methods.ConnectionCloseOk())
@@ -368,7 +368,7 @@ class Session:
             self.login.close()
             if self.established:
                 self.broker.close()
-        return all_done(closing)
+        return all_of(closing)
 
     def _on_login_revoked(self, reason: str) -> None:
         self.finish(Unavailable(f"{reason}; connect and log in again"))

@@ -112,11 +112,11 @@ class StreamConsumer(Consumer):
         try:
             fetched = await reader.fetch(self._name, partition, offset, size_bytes, FETCH_WAIT_MS).wait()
         except OffsetOutOfRange as error:  # retention has removed the records
-            return max(offset, int(error.details["start"]))
+            return max(offset, error.start or 0)
         except PlaitError as error:
             if not error.retriable:
                 raise
-            await env.clock.sleep_until(env.clock.monotonic_ns() + RETRY_MS * 1_000_000)
+            await env.clock.sleep_ms(RETRY_MS)
             return offset
         for batch in fetched.batches:
             header = read_header(batch)

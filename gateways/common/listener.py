@@ -194,7 +194,7 @@ class Listener(ABC):
         if not self._accept_failing:
             self._accept_failing = True
             self._log.warning("cannot accept", error=str(error), connections=len(self._connections))
-        await self.clock.sleep_until(self.clock.monotonic_ns() + ACCEPT_BACKOFF_MS * 1_000_000)
+        await self.clock.sleep_ms(ACCEPT_BACKOFF_MS)
 
     def _serve(self, stream: Stream, nursery: trio.Nursery) -> None:
         self._last_number += 1

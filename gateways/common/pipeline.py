@@ -16,8 +16,8 @@ from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
 from node.broker.auth import Login
 from plait.wire.errors import PlaitError, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise
 
 
 class Cancellable(Protocol):

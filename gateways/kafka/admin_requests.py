@@ -11,13 +11,13 @@ import trio
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.session import Request, Response
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 ITEMS_MAX = 10_000
 """Maximum topics or resources in one request."""
 CONCURRENT_ITEMS = 16
-NS_PER_MS = 1_000_000
 RETRY_MS = 100
 RETRY_WINDOW_MS = 15_000
 """How long a request retries transient errors. Kafka's admin clients report them instead of retrying."""
@@ -38,7 +38,7 @@ class AdminRequest:
             except PlaitError as error:
                 if not (error.retriable or error.unknown) or self._clock.monotonic_ns() >= self._deadline_ns:
                     raise
-            await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+            await self._clock.sleep_ms(RETRY_MS)
 
     async def pause(self) -> None:
         """Wait a random time before retrying a conflicting change. Raises KafkaError after the deadline."""

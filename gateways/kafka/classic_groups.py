@@ -30,7 +30,7 @@ def group_error_code(request: Request, error: PlaitError) -> Code:
         return Code.GROUP_MAX_SIZE_REACHED
     if isinstance(error, SettingInvalid):
         return Code.INVALID_SESSION_TIMEOUT
-    return _REASONS.get(error.details.get("reason", "")) or request.code(error, Scope.GROUP)
+    return _REASONS.get(error.reason) or request.code(error, Scope.GROUP)
 
 
 async def join_group(request: Request) -> Response:

@@ -54,7 +54,7 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         )
         status = await request.broker.kafka_groups.heartbeat(heartbeat).wait()
     except PlaitError as error:
-        code = _REASONS.get(error.details.get("reason", "")) or group_error_code(request, error)
+        code = _REASONS.get(error.reason) or group_error_code(request, error)
         if body.member_epoch == JOIN_EPOCH and await stands_by(request, error, body.subscribed_topic_names or ()):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}

@@ -185,7 +185,7 @@ def code_of(error: Exception, scope: Scope) -> Code:
         return error.code
     if not isinstance(error, PlaitError):
         return Code.UNKNOWN_SERVER_ERROR
-    if isinstance(error, errors.BatchInvalid) and "timestamp_ms" in error.details:
+    if isinstance(error, errors.BatchInvalid) and error.timestamp_ms is not None:
         return Code.INVALID_TIMESTAMP
     for kind in type(error).__mro__:
         if code := _SCOPED[scope].get(kind) or _COMMON.get(kind):

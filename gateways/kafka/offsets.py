@@ -49,7 +49,7 @@ def _commit_error_code(request: Request, error: PlaitError) -> Code:
     if isinstance(error, LimitReached):
         request.broker.names.error(error)  # counts the limit
         return Code.INVALID_COMMIT_OFFSET_SIZE
-    if error.details.get("reason") == "stale_epoch":
+    if error.reason == "stale_epoch":
         return Code.STALE_MEMBER_EPOCH if request.version >= 9 else Code.ILLEGAL_GENERATION
     return group_error_code(request, error)
 

@@ -16,7 +16,7 @@ from gateways.kafka.topics import Topics
 from node.broker import FlowControl, Published
 from plait.wire.batch import BatchHeader, checksum, read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 _logger = structlog.get_logger("plait.gateways.kafka")
 

@@ -25,7 +25,7 @@ class _Standby:
 
 async def stands_by(request: Request, error: PlaitError, topics: Collection[str]) -> bool:
     """Return whether a consumer of `topics` whose join failed with `error` should retry it."""
-    if not isinstance(error, WrongKind) or error.details.get("reason") != "inconsistent_protocol":
+    if not isinstance(error, WrongKind) or error.reason != "inconsistent_protocol":
         return False
     group = request.body.group_id
     try:
@@ -42,7 +42,7 @@ async def stands_by(request: Request, error: PlaitError, topics: Collection[str]
             group=group,
             client_id=request.client_id,
         )
-    await clock.sleep_until(clock.monotonic_ns() + RETRY_MS * 1_000_000)
+    await clock.sleep_ms(RETRY_MS)
     return True
 
 

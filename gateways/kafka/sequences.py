@@ -16,7 +16,7 @@ from gateways.kafka.errors import Code, Scope, code_of
 from node.broker import Published
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import SequenceOutOfOrder
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 SEQUENCES = 1 << 31
 RUNS_MAX = 10_000

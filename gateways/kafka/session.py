@@ -29,8 +29,8 @@ from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise
 
 Response = dict[str, Any]
 Handler = Callable[["Request"], Response | Promise[Any] | Awaitable[Response | None] | None]

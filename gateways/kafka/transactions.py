@@ -135,12 +135,12 @@ def _code(request: Request, error: Exception) -> Code:
     match error:
         case errors.ProducerFenced() if api.key in _FENCED_SINCE and request.version >= _FENCED_SINCE[api.key]:
             return Code.PRODUCER_FENCED
-        case errors.NotFound() if "producer_id" in error.details:
+        case errors.NotFound() if error.producer_id is not None:
             return Code.INVALID_PRODUCER_ID_MAPPING
         case errors.SettingInvalid():
             return Code.INVALID_TRANSACTION_TIMEOUT
         case errors.StaleGeneration():
-            return _MEMBER_CODES.get(error.details.get("reason", ""), Code.ILLEGAL_GENERATION)
+            return _MEMBER_CODES.get(error.reason, Code.ILLEGAL_GENERATION)
         case errors.Overloaded() if api is not TXN_OFFSET_COMMIT:
             return Code.CONCURRENT_TRANSACTIONS
         case errors.TransactionAborted() if api in (ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN):

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from gateways.native.session import Handler, Session
 from plait.wire import messages, users
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 def login_handlers(welcome: Handler) -> Mapping[int, Handler]:

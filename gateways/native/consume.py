@@ -18,7 +18,7 @@ from plait.wire.fields import boolean, integer
 from plait.wire.kinds import PRIORITY_MAX
 from plait.wire.messages import DELIVER_RUNS_MAX, Delivered, Leased
 from plait.wire.queue_admin import Claim
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 DELIVER_BYTES = 1024 * 1024
 """Target payload size of a DELIVER frame. Consecutive records from one large batch may exceed it."""

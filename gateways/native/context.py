@@ -10,7 +10,7 @@ from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from node.broker import BrokerSession
 from plait.wire import Buffer
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from gateways.native.session import Handler, Session
 from node.broker import BindingInfo, ExchangeInfo
 from plait.wire import exchanges, messages
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 def declare(session: Session, request: exchanges.DeclareExchange, _: memoryview) -> None:

@@ -13,7 +13,7 @@ from functools import partial
 
 from gateways.native.context import SessionContext
 from node.broker import Fetched
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 ReadBatches = Callable[[int, int, int], Promise["Fetched"]]
 """Reads batches, given (offset, max_bytes, wait_ms). With `max_bytes` 0 it waits for records but returns none."""

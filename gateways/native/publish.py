@@ -15,7 +15,7 @@ from gateways.native.context import SessionContext
 from node.broker import Published
 from plait.wire import Buffer, messages
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 RESPONSE_QUEUES_KEPT = 1_024
 """Number of per-partition response queues that a connection keeps before it frees the empty ones."""

@@ -23,7 +23,7 @@ from plait.wire.kinds import FEATURE_END_POLL, FEATURE_PAGES, FEATURE_RECEIVE, F
 from plait.wire.pinning import FEATURE_PINNED
 from plait.wire.requests import EndPoll
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 def hello(session: Session, request: messages.Hello, _: memoryview) -> None:

@@ -26,7 +26,7 @@ from plait.wire.exchanges import PublishToExchange
 from plait.wire.frames import FrameReader
 from plait.wire.partition_transfer import IMPORT_PAGE
 from plait.wire.users import AUTHENTICATE
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 _PAYLOAD_KINDS = frozenset((messages.PUBLISH, PublishToExchange.KIND, IMPORT_PAGE, RestoreEntry.KIND))

@@ -8,7 +8,7 @@ from gateways.native.session import Handler, Session
 from node.broker import FENCED, Decision, ProducerEpoch, Settled, TransactionKey
 from plait.wire import Buffer, kinds, messages, transactions
 from plait.wire.errors import LimitReached
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:

@@ -26,7 +26,7 @@ CLIENTS_MAX = 8
 async def explain_wait(env: Environment, health: Health, host: str, port: int) -> None:
     """Refuse each client with the missing nodes, until cancelled. Cancel it before the gateway listens."""
     while True:
-        await env.clock.sleep_until(env.clock.monotonic_ns() + CHECK_MS * 1_000_000)
+        await env.clock.sleep_ms(CHECK_MS)
         if health.stage == REGISTERING and health.missing_nodes():
             with suppress(OSError):  # the gateway reports an unusable address
                 await _listen(env, health, host, port)

@@ -20,7 +20,7 @@ from gateways.redis.replies import Reply
 from gateways.redis.table import Command, Lane
 from node.broker import Broker
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 STRICT_COMMANDS = 8
 """In a pipeline of up to this length, and at the end of any other, no command overtakes one on another key."""

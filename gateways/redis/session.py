@@ -26,8 +26,8 @@ from node.broker import Broker, BrokerSession
 from node.broker.auth import Login
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, TimedOut
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise
 
 S = TypeVar("S")
 
@@ -374,7 +374,7 @@ class Session(PipelinedSession[Parsed, Request]):
         clock = self.env.clock
         while self.bytes_received >= self._parsed_at_bytes + limits.ARRIVING_BYTES and not self.reading_paused:
             self._parsed_at_bytes = self.bytes_received
-            await clock.sleep_until(clock.monotonic_ns() + limits.ARRIVING_MS * 1_000_000)
+            await clock.sleep_ms(limits.ARRIVING_MS)
         self._is_parsing, self._parsed_at_bytes = False, self.bytes_received
         if self._unparsed:
             self._count_unparsed(-len(self._unparsed[0]))

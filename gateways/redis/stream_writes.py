@@ -23,7 +23,7 @@ from gateways.redis.table import Command, Handlers, Lane
 from node.broker import TopicView
 from node.broker.streams import EXHAUSTED, Append
 from plait.wire.errors import NotFound, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 _DIGEST_BYTES = 16
 _LOOK_AHEAD_COMMANDS = 256

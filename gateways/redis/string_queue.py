@@ -14,7 +14,7 @@ from gateways.redis.replies import Reply
 from gateways.redis.session import Request, Session
 from node.broker.strings import NAMES_MAX, REPLY_BYTES_MAX, Operation, Outcome, first_page
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, PlaitError, StorageFull, WrongKind
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 COMMANDS_PER_REQUEST = 500
 _REFUSALS = {

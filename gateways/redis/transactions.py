@@ -17,7 +17,7 @@ from gateways.redis.overlap import Overlap
 from gateways.redis.replies import OK, Encoded, Reply, encode
 from gateways.redis.session import Request, Session, Transaction
 from gateways.redis.table import Command, Handlers
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 COMMANDS_PER_STEP = 512
 """Commands that EXEC starts before it lets other tasks run."""

@@ -25,7 +25,7 @@ async def through_failover(request: Request, attempt: Callable[[], Awaitable[T]]
         except (NotLeader, OutcomeUnknown, Unavailable):
             if clock.monotonic_ns() >= until_ns:
                 raise
-        await clock.sleep_until(clock.monotonic_ns() + RETRY_INTERVAL_MS * 1_000_000)
+        await clock.sleep_ms(RETRY_INTERVAL_MS)
 
 
 def retrying(handler: Callable[[Request, Any], Awaitable[Result]]) -> Handler:

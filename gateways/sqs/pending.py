@@ -8,7 +8,7 @@ from typing import Any
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Request, Result
 from gateways.sqs.topics import find_any, lookup_any
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise, all_of, resolved
 
 Pending = Promise[Result] | Awaitable[Result]
 
@@ -32,29 +32,7 @@ def result_of(pending: Pending) -> Awaitable[Result]:
 
 def when_done(sources: Sequence[Promise[Any]], finish: Callable[[], Result | Promise[Result]]) -> Promise[Result]:
     """Return a promise of `finish()`, called once all `sources` are done. Abandoning it abandons them."""
-    promise: Promise[Result] = Promise()
-    left = len(sources) + 1
-
-    def on_done(_: object) -> None:
-        nonlocal left
-        left -= 1
-        if not left:
-            try:
-                result = finish()
-            except Exception as error:  # the dispatcher translates it, and logs a bug
-                promise.reject(error)
-                return
-            if isinstance(result, Promise):
-                result.then(promise.complete_from)
-            else:
-                promise.resolve(result)
-
-    def abandon() -> None:
-        for source in sources:
-            source.abandon()
-
-    promise.when_abandoned(abandon)
+    done = all_of(sources)
     for source in sources:
-        source.then(on_done)
-    on_done(None)
-    return promise
+        done.when_abandoned(source.abandon)
+    return done.and_then(lambda _: result if isinstance(result := finish(), Promise) else resolved(result))

@@ -22,7 +22,7 @@ from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settle
 from plait.wire.batch import Record, iterate_run
 from plait.wire.dead_letters import read_deaths
 from plait.wire.errors import Closed, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 MESSAGES_MAX = 10
 WAIT_S_MAX = 20

@@ -21,8 +21,8 @@ from gateways.sqs.metrics import Counters
 from gateways.sqs.regions import Regions
 from node.broker import Broker, BrokerSession
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise
 
 Result = dict[str, Any]
 Handler = Callable[["Request", Any], Result | Promise[Result] | Awaitable[Result]]

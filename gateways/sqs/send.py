@@ -26,7 +26,7 @@ from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.topics import check_can_send
 from plait.wire.delivery import DELAY
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 BATCH_BYTES_MAX = 1 << 20
 DELAY_S_MAX = 900

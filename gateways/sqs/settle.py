@@ -19,7 +19,7 @@ from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
 from gateways.sqs.topics import check_can_receive
 from node.broker import Settled, TraceQuery
 from plait.wire.errors import BadRequest, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class DeleteMessage(QueueParams):

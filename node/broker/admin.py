@@ -30,18 +30,18 @@ from node.partition.describe import (
     partition_stats,
 )
 from node.partition.discard_log import check_dead_letter, missing_dead_letter, warn_dead_letter_sources
-from node.records.entries import Command
 from node.replicas import Replicas
 from node.routing.partitioner import Partitioner
 from node.routing.rpc_client import RpcClient
 from node.rpc.groups import FetchOffsetsRpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
 from node.rpc.stream_groups import GroupBacklogsRpc
+from node.state.handlers import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 PAGE_PARTITIONS = 500
 """Partitions after which a page of a list ends. Each takes about 1 kB in the response."""
@@ -214,11 +214,11 @@ class TopicAdmin:
                 owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
                 if owner in (None, settings.get("exclusive")) or clock.monotonic_ns() >= until_ns:
                     raise
-            await clock.sleep_until(clock.monotonic_ns() + EXCLUSIVE_RETRY_MS * 1_000_000)
+            await clock.sleep_ms(EXCLUSIVE_RETRY_MS)
 
     async def _touch(self, topic: Topic) -> None:
         """Mark an auto-delete or expiring queue as used. Raises Unavailable if its deletion has begun."""
-        if not await self._rpc.call(topic.groups[0], IdempotentCommandRpc([Command.TOUCH])).wait():
+        if not await self._rpc.call(topic.groups[0], IdempotentCommandRpc(usage.touch())).wait():
             raise Unavailable(f"{topic.name} is being deleted because it was unused; try again")
 
     async def _resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:

@@ -23,8 +23,8 @@ from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
 from plait.wire.passwords import MECHANISM, derive_keys
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.auth")
 
@@ -94,7 +94,7 @@ class Authenticator:
 
     async def _retry(self, command: EnableAuthentication) -> None:
         while not await self._submit(command):
-            await self._clock.sleep_until(self._clock.monotonic_ns() + ENABLE_RETRY_MS * 1_000_000)
+            await self._clock.sleep_ms(ENABLE_RETRY_MS)
 
     async def _submit(self, command: EnableAuthentication) -> bool:
         try:

@@ -31,8 +31,8 @@ from node.rpc.backup import ListOffsetsRpc
 from node.rpc.groups import CommitOffsetsRpc
 from node.rpc.kafka_groups import CommitGroupOffsetsRpc
 from plait.wire.errors import LimitReached, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 DEFINITIONS_BYTES_MAX = 76 << 20
 """Maximum size of the encoded definitions, which the client receives in one frame."""

@@ -10,7 +10,7 @@ from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import check_features
 from cluster.model.names import check_subscription_name
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.coordinator.classic_coordinator import Caller, Joined, Synced
 from node.coordinator.group_reports import GroupReport
 from node.coordinator.registry import coordinator_groups, coordinator_of
@@ -27,8 +27,8 @@ from node.rpc.classic_groups import (
     SyncClassicRpc,
 )
 from plait.wire.errors import BadRequest, LimitReached, PlaitError, SettingInvalid
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 __all__ = ["Assignment", "Caller", "ClassicGroupService", "GroupReport", "Joined", "MemberProfile", "Synced"]
 
@@ -101,7 +101,7 @@ class ClassicGroupService:
     def describe(self, group: str) -> Promise[GroupReport | None]:
         """Report a group of any type, or None if it does not exist. Its `topics` include those of `topic_ids`."""
         found = self._call(group, ReportGroupsRpc(group))
-        return map_result(found, lambda reports: self._with_topic_names(reports[0]) if reports else None)
+        return found.map(lambda reports: self._with_topic_names(reports[0]) if reports else None)
 
     def coordinated_here(self) -> Promise[list[GroupReport]]:
         """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""

@@ -8,14 +8,14 @@ from typing import Any
 from msgspec import convert
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.broker.results import ClusterStatus, SettingInfo
 from node.metadata.service import Metadata
 from node.monitoring.partition_health import partition_name
 from node.monitoring.status import StatusService
 from plait.wire.errors import InUse
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 
 class ClusterAdmin:
@@ -28,7 +28,7 @@ class ClusterAdmin:
 
     def status(self) -> Promise[ClusterStatus]:
         collected = spawn_request(self._tasks, "status", self._status.cluster())
-        return map_result(collected, lambda fields: convert(fields, ClusterStatus))
+        return collected.map(lambda fields: convert(fields, ClusterStatus))
 
     def change_node(self, node_id: int, state: str) -> Promise[None]:
         """Set a node's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""

@@ -17,13 +17,13 @@ from cluster.model.topic_settings import LEASE_MS_MAX
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
-from node.records.entries import Command
 from node.routing.consumer_proxy import ConsumerProxy
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
+from node.state.handlers import leases
 from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 CLAIM_RECORDS_MAX = 10_000
 """Maximum records that one claim request takes over from other consumers."""
@@ -41,21 +41,22 @@ def settle_command(
     encoded = [list(item) for item in items]
     match action:
         case "ack":
-            return [Command.ACK.value, subscription, encoded]
+            return leases.ack(subscription, encoded)
         case "delete":
-            return [Command.ACK_DELIVERED.value, subscription, encoded]
+            return leases.ack_delivered(subscription, encoded)
         case "release":
-            return [Command.RELEASE.value, subscription, encoded]
+            return leases.release(subscription, encoded)
         case "return":
-            return [Command.RETURN.value, subscription, encoded, span_ms]
+            return leases.return_(subscription, encoded, span_ms)
         case "reject":
-            return [Command.REJECT.value, subscription, encoded, *([shorten_error(text)] if text else ())]
+            return leases.reject(subscription, encoded, *([shorten_error(text)] if text else ()))
     if span_ms > LEASE_MS_MAX:
         raise SettingInvalid(
             f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
         )
-    command = Command.SET_VISIBILITY if action == "hide" else Command.EXTEND
-    return [command.value, subscription, encoded, span_ms]
+    if action == "hide":
+        return leases.set_visibility(subscription, encoded, span_ms)
+    return leases.extend(subscription, encoded, span_ms)
 
 
 class Attachment:
@@ -174,10 +175,15 @@ class Attachment:
             return rejected(refusal)
         self._claims_uncounted |= not counts
         proxy, encoded = self._proxies[partition], [list(each) for each in ranges]
-        command = [
-            *(Command.CLAIM, self._subscription, proxy.consumer_id, proxy.lease_ms),
-            *(encoded, idle_ms, min(limit, CLAIM_RECORDS_MAX), counts),
-        ]
+        command = leases.claim_idle(
+            self._subscription,
+            proxy.consumer_id,
+            proxy.lease_ms,
+            encoded,
+            idle_ms,
+            min(limit, CLAIM_RECORDS_MAX),
+            counts,
+        )
         return self._rpc.call(proxy.group, CommandRpc(command))
 
     async def attach(self, groups: Sequence[int]) -> Attachment:
@@ -257,7 +263,7 @@ class Attachment:
             return True
         proxy, offset = self._proxies[partition], leased.run.first_offset
         if self._is_paused(partition):
-            command = [Command.RELEASE.value, self._subscription, [[leased.lease_id, offset, offset]]]
+            command = leases.release(self._subscription, [[leased.lease_id, offset, offset]])
             self._rpc.call(proxy.group, SettleLeasesRpc(command))
             return False
         if len(self._proxies) > 1:

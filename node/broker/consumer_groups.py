@@ -21,8 +21,8 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 MEMBER_CHARACTERS_MAX = 100

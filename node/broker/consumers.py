@@ -22,8 +22,8 @@ from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
 from node.routing.rpc_client import RpcClient
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import BadRequest, InUse, PlaitError, SettingInvalid
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 PREFETCH_RECORDS_MAX = 100_000
 """Maximum unacknowledged records per consumer."""

@@ -18,8 +18,8 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.partition import DescribeRpc
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import PlaitError, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 
 class DeadLetterProbe:

@@ -13,13 +13,13 @@ from node.broker.admin import TopicAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
-from node.records.entries import Command
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import IdempotentCommandRpc
 from node.rpc.queues import QueueCountsRpc
+from node.state.handlers import usage
 from plait.wire.errors import InUse, NotFound, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 DELETION_WAIT_MS = 10_000
 """How long a lookup waits for the automatic deletion of a queue to finish."""
@@ -94,7 +94,7 @@ class DeclaredQueues:
                         return status
             elif not self._exclusives.is_closing(owner):
                 raise InUse(f"{name} is an exclusive queue that belongs to another connection")
-            await clock.sleep_until(clock.monotonic_ns() + pause_ms * 1_000_000)
+            await clock.sleep_ms(pause_ms)
             pause_ms = min(2 * pause_ms, DELETION_POLL_MS_MAX)
         raise Unavailable(f"{name} is still being deleted; nothing was done; try again")
 
@@ -105,7 +105,7 @@ class DeclaredQueues:
         if counts[0].ending:
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
-        if touch and expires and not await self._apply(topic, Command.TOUCH):
+        if touch and expires and not await self._apply(topic, usage.touch()):
             return None
         ready, consumers = sum(each.ready for each in counts), max(each.consumers for each in counts)
         leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
@@ -118,10 +118,10 @@ class DeclaredQueues:
         if topic is None or topic.name != name:
             return True
         with suppress(NotFound):  # a queue that is marked for deletion also deletes itself
-            if if_empty and topic.kind == "queue" and not await self._apply(topic, Command.EXPIRE_IF_EMPTY):
+            if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
                 return False
             await self._admin.delete(name, topic_id).wait()
         return True
 
-    async def _apply(self, topic: Topic, command: Command) -> bool:
-        return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc([command])).wait())
+    async def _apply(self, topic: Topic, command: list[Any]) -> bool:
+        return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())

@@ -10,11 +10,10 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from node.broker.requests import map_result
 from plait.wire.errors import BadRequest
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "replies"
 SEND_TIMEOUT_MS = 5_000
@@ -54,7 +53,7 @@ class DirectReplies:
         if not self._peers.is_up(node):
             return resolved(0)
         pending = self._peers.call(node, CHANNEL, [namespace, address], [reply], SEND_TIMEOUT_MS)
-        return map_result(pending, lambda response: int(response[0][0]))
+        return pending.map(lambda response: int(response[0][0]))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:

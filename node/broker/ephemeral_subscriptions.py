@@ -12,7 +12,8 @@ from typing import Any
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.subscription_commands import ExpireSubscription
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise
 
 GRACE_PERIOD_MS = 10_000
 """How long a non-durable subscription survives without consumers."""

@@ -26,8 +26,8 @@ from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, PlaitErr
 from plait.wire.partitioning import partition_for_key
 from plait.wire.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
 from plait.wire.varint import read_varint, varint
-from replication.runtime.actor import Promise, rejected, resolved
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, all_of, rejected, resolved
 
 HEADERS_CACHED = 512
 """Maximum distinct header blocks that a node remembers as valid."""
@@ -237,32 +237,23 @@ def _with_delay(packed: bytes) -> bytes:
 
 def is_queue_full(error: Exception) -> bool:
     """Return whether every destination that did not store a message refused it by its overflow policy."""
-    return isinstance(error, PlaitError) and error.details.get("reason") == "backlog"
+    return isinstance(error, PlaitError) and error.reason == "backlog"
 
 
 def _total(copies: list[Promise[int]]) -> Promise[int]:
     """Resolve to the number of stored copies, or reject. A retry after a partial failure is unsafe."""
-    promise: Promise[int] = Promise()
-    left = len(copies)
 
-    def on_done(_: Promise[int]) -> None:
-        nonlocal left
-        left -= 1
-        if not left:
-            stored = sum(copy.value or 0 for copy in copies)
-            errors = [copy.error for copy in copies if copy.error is not None]
-            error = next((each for each in errors if not is_queue_full(each)), errors[0] if errors else None)
-            if error is None:
-                promise.resolve(stored)
-            elif stored or any(isinstance(each, OutcomeUnknown) for each in errors):
-                message = (
-                    f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
-                )
-                reason = {"reason": "backlog"} if is_queue_full(error) else {}
-                promise.reject(OutcomeUnknown(message, stored=stored, **reason))
-            else:
-                promise.reject(error)
+    def count(_: None) -> int:
+        stored = sum(copy.value or 0 for copy in copies)
+        errors = [copy.error for copy in copies if copy.error is not None]
+        error = next((each for each in errors if not is_queue_full(each)), errors[0] if errors else None)
+        if error is None:
+            return stored
+        if stored or any(isinstance(each, OutcomeUnknown) for each in errors):
+            message = f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
+            if is_queue_full(error):
+                raise OutcomeUnknown(message, stored=stored, reason="backlog")
+            raise OutcomeUnknown(message, stored=stored)
+        raise error
 
-    for copy in copies:
-        copy.then(on_done)
-    return promise
+    return all_of(copies).map(count)

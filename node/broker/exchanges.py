@@ -25,8 +25,8 @@ from node.broker.requests import spawn_request
 from node.broker.visibility import CatalogueVisibility
 from node.metadata.service import Metadata
 from plait.wire.errors import InUse, NotFound
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 
 class ExchangeInfo(Struct, frozen=True):

@@ -17,7 +17,8 @@ from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
 from cluster.model.topic_settings import Settings, pinned_node
 from node.partition.orphaned_leases import SILENT_MS
-from replication.runtime.actor import Actor, Host, Promise, resolved
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise, resolved
 
 RETRY_MS = 250
 """Interval between deletion attempts."""

@@ -53,8 +53,8 @@ from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
 from plait.wire.batch import BatchLimits
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 

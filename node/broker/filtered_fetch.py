@@ -8,12 +8,11 @@ from node.partition.fetch import Fetched
 from node.records.filtering import ScanPacer, filter_batch, matcher_of
 from plait.wire.batch import read_header
 from plait.wire.filters import Filter
-from replication.runtime.actor import Promise
-from replication.runtime.environment import Buffer, Clock, Tasks
+from replication.runtime.environment import NS_PER_MS, Buffer, Clock, Tasks
+from replication.runtime.promise import Promise
 
 SCAN_BYTES = 8 << 20
 """Decompressed bytes after which a request stops scanning and responds, even without a match."""
-NS_PER_MS = 1_000_000
 
 FetchFrom = Callable[[int, int], Promise[Fetched]]
 """Fetches batches, given (offset, wait_ms)."""

@@ -29,8 +29,8 @@ from node.rpc.kafka_groups import (
     MemberDescription,
 )
 from plait.wire.errors import BadRequest, LimitReached, PlaitError
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 __all__ = [
     "JOIN_EPOCH",

@@ -28,8 +28,8 @@ from node.clock.cluster_clock import ClockStatus
 from node.metadata.service import Metadata
 from node.routing.rpc_client import is_transient
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 FAILOVER_WAIT_MS = 10_000
@@ -247,7 +247,7 @@ class KeyService:
             await self._sleep(RETRY_MS)
 
     async def _sleep(self, duration_ms: int) -> None:
-        await self._clock.sleep_until(self._clock.monotonic_ns() + duration_ms * 1_000_000)
+        await self._clock.sleep_ms(duration_ms)
 
     def _now_ms(self) -> int:
         log_time_ms, wall_ms = self._catalogue.log_time_ms, self._clock.wall_ms()

@@ -13,8 +13,8 @@ from node.metadata.service import Metadata
 from node.routing.rpc_client import RpcClient
 from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc
 from plait.wire.errors import NotFound, PlaitError
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 
 class CommittedOffsets:

@@ -18,7 +18,7 @@ from cluster.model.features import PARITY_FEATURE
 from node.broker.leader_reports import GroupReport, LeaderReports, PartitionReport
 from node.broker.overview_results import ConnectionInfo, Group, GroupOffset, Overview, Stuck, total
 from node.broker.overview_rows import build_destination, group_offsets
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.broker.stuck import NO_MAJORITY
 from node.groups.leader_cache import LeaderCache
 from node.metadata.service import Metadata
@@ -27,8 +27,8 @@ from node.replicas import Replicas
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 CHANNEL = "overview"
@@ -100,7 +100,7 @@ class ClusterOverview:
                 raise NotFound(f"there is no queue or topic {name!r}; check the name")
             return next((each.stuck for each in overview.destinations if each.name == name), [])
 
-        return map_result(self.get(), find)
+        return self.get().map(find)
 
     async def groups_reading(self, topic_id: int) -> set[str]:
         """Return the Kafka groups whose members subscribe to a topic, without the cache."""

@@ -13,8 +13,8 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 

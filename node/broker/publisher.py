@@ -22,8 +22,8 @@ from node.rpc.dedup import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
 from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.promise import Promise, rejected
 
 REDRIVE_WAIT_MS = 200
 """How long a batch moved out of a dead-letter queue waits on backpressure. Short, so other targets can proceed."""

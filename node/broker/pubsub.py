@@ -21,8 +21,8 @@ from node.metadata.service import Metadata
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "pubsub"
 """Peer channel. Needs feature level 6."""

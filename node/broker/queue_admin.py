@@ -13,14 +13,14 @@ from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import RedriveProgress
 from node.metadata.service import Metadata
-from node.records.entries import Command
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
+from node.state.handlers import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 
 class QueueAdmin:
@@ -46,7 +46,7 @@ class QueueAdmin:
         """Let a queue accept its remembered deduplication ids again. Does nothing below PARITY_FEATURE."""
         if self._metadata.catalogue.features >= PARITY_FEATURE:
             for group in (await self._queue(name)).groups:
-                await self._rpc.call(group, IdempotentCommandRpc([Command.FORGET_DEDUP_IDS])).wait()
+                await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
 
     async def _purge(self, name: str, leased: bool, before: Mapping[int, int] | None, topic_id: int) -> int:
         queue = await self._queue(name)
@@ -63,7 +63,7 @@ class QueueAdmin:
         cursors = dict.fromkeys(before, 0)  # next offset of each unfinished partition
         while cursors:
             steps = {
-                number: IdempotentCommandRpc([Command.PURGE, QUEUE_SUBSCRIPTION, first, before[number], leased])
+                number: IdempotentCommandRpc(queues.purge_step(QUEUE_SUBSCRIPTION, first, before[number], leased))
                 for number, first in cursors.items()
             }
             pending = {number: self._rpc.call(queue.groups[number], step) for number, step in steps.items()}
@@ -108,7 +108,7 @@ class QueueAdmin:
             spec = spec._replace(target_group=target.groups[0])
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
-        command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, spec.to_list()]
+        command = redrive.redrive(QUEUE_SUBSCRIPTION, spec.to_list())
         for begun, group in enumerate(queue.groups[:1] if spec.shared_limit else queue.groups):
             try:
                 await self._rpc.call(group, IdempotentCommandRpc(command)).wait()
@@ -136,7 +136,7 @@ class QueueAdmin:
         queue = await self._queue(name)
         last = (await self._statuses(queue))[:1] if stop else []
         empty_redrive = (
-            [Command.REDRIVE, QUEUE_SUBSCRIPTION, RedriveSpec(last[0].token, limit=0).to_list()] if last else []
+            redrive.redrive(QUEUE_SUBSCRIPTION, RedriveSpec(last[0].token, limit=0).to_list()) if last else []
         )
         for group in queue.groups if stop else ():
             if empty_redrive:  # record the token, so that a late handover from the previous partition is ignored
@@ -145,7 +145,7 @@ class QueueAdmin:
             done = False
             while not done:
                 done = await self._rpc.call(
-                    group, IdempotentCommandRpc([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])
+                    group, IdempotentCommandRpc(redrive.redrive_stop(QUEUE_SUBSCRIPTION))
                 ).wait()
         return await self._statuses(queue)
 

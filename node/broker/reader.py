@@ -6,7 +6,6 @@ from typing import Any, TypeVar
 
 from msgspec import convert
 
-from node.broker.requests import map_result
 from node.broker.resolver import NameResolver
 from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.metadata.service import Metadata
@@ -18,7 +17,7 @@ from node.rpc.base import Rpc
 from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
 from node.rpc.partition import FetchRpc, FindOffsetRpc
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 
@@ -67,7 +66,7 @@ class Reader:
 
     def _browse(self, name: str, partition: int, request: Rpc[Any], result_type: type[T]) -> Promise[T]:
         response = self._resolver.retry_if_stale(lambda: self._call(name, partition, request))
-        return map_result(response, lambda fields: convert(fields, result_type))
+        return response.map(lambda fields: convert(fields, result_type))
 
     def _fetch_nearest(self, name: str, partition: int, request: FetchRpc) -> Promise[Fetched]:
         try:

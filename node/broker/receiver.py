@@ -18,7 +18,7 @@ from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE, check_fea
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consumer import settle_command
 from node.broker.consumers import ConsumerOptions, ConsumerService
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
 from node.delivery.subscription import Settled
@@ -26,13 +26,13 @@ from node.dispatch.consumer import LeasedRun
 from node.metadata.service import Metadata
 from node.partition.receive import LeaseTimes, ReceiveResult, single_active_error
 from node.routing.consumer_proxy import ConsumerRouter
-from node.routing.rpc_client import NS_PER_MS, RpcClient
+from node.routing.rpc_client import RpcClient
 from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from plait.wire.queue_arguments import is_quorum
-from replication.runtime.actor import Promise, rejected
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.promise import Promise, rejected
 
 RECEIVE_RECORDS_MAX = 500
 """Maximum records per receive request, so that their metadata fits in a frame header."""
@@ -232,7 +232,7 @@ class _Request:
         self._asked[0] = None
         call = self._call(0, min(self._options.max_records, RECEIVE_RECORDS_MAX), RECEIVE_BYTES, wait=True)
         call.then(lambda _: self._on_failure() if call.error is not None else None)
-        return map_result(call, received)
+        return call.map(received)
 
     async def run(self) -> ReceivedRecords:
         try:
@@ -241,7 +241,7 @@ class _Request:
                 available = await self._find_available(wait=True)
                 await self._lease_from(available)
                 if available and not self._runs:
-                    await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+                    await self._clock.sleep_ms(RETRY_MS)
         except PlaitError:
             self._on_failure()
             raise

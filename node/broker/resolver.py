@@ -9,8 +9,8 @@ from cluster.catalogue.topics import Topic
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
 from plait.wire.errors import NotFound, WrongKind
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 

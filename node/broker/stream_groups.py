@@ -15,7 +15,7 @@ from node.state.forward_dedup import ForwardId
 from node.state.handlers.stream_groups import DELIVERIES_MAX, Operation, Status
 from node.state.stream_groups import COMMAND_ENTRIES_MAX, NAME_BYTES_MAX
 from plait.wire.errors import BadRequest, NameInvalid, OutcomeUnknown
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 __all__ = [
     "DELIVERIES_MAX",

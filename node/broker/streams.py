@@ -29,8 +29,8 @@ from node.rpc.streams import SetStreamIdRpc, TrimStreamRpc
 from plait.wire.batch import BatchLimits
 from plait.wire.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 CREATED_BY_REDIS = "redis"

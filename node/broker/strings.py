@@ -23,7 +23,7 @@ from node.broker.keys import KeyService
 from node.metadata.service import Metadata
 from node.partition.publish import PUBLISH_WAIT_MS
 from node.replicas import Replicas
-from node.routing.publish_forwarder import NS_PER_MS, retry_delay_ns
+from node.routing.publish_forwarder import retry_delay_ns
 from node.routing.rpc_client import RpcClient
 from node.rpc.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
 from node.strings.index import bucket_of, database_of
@@ -37,7 +37,7 @@ from node.strings.operations import first_page as first_page
 from plait.wire.errors import BadRequest, NameInvalid, Overloaded, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import NS_PER_MS, Clock, Tasks
 
 NAME_BYTES_MAX = 1_024
 IMPORTS_PER_COMMAND = 500

@@ -49,8 +49,8 @@ from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, Wa
 from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
 from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
 from plait.wire.filters import Filter
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 SUBSCRIBE_ATTEMPTS = 3
@@ -213,7 +213,7 @@ class TopicSubscriptions:
         coordinator = coordinator_of(self._metadata.catalogue, subscription)
         if self._metadata.catalogue.features < EXTENDED_OPERATIONS_FEATURE:  # this feature level has no seeks
             if known == 0:
-                await self._clock.sleep_until(self._clock.monotonic_ns() + wait_ms * 1_000_000)
+                await self._clock.sleep_ms(wait_ms)
             stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
             return Position(0, list(stored[subscription].items()))
         try:
@@ -278,7 +278,7 @@ class TopicSubscriptions:
             except PlaitError as error:
                 if not error.retriable:
                     return
-            await self._clock.sleep_until(self._clock.monotonic_ns() + UNREGISTER_RETRY_MS * 1_000_000)
+            await self._clock.sleep_ms(UNREGISTER_RETRY_MS)
 
 
 def describe_subscription(found: Subscription) -> dict[str, Any]:

@@ -23,8 +23,8 @@ from node.replicas import Replicas
 from node.routing.rpc_client import RpcClient
 from node.rpc.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
 from plait.wire.errors import PlaitError, SettingInvalid
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 FETCH_MANY_BYTES_MAX = 16 << 20
 """Maximum bytes that a fetch of many partitions returns, unless its first batch alone is larger."""

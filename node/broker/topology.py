@@ -11,8 +11,8 @@ from node.broker.requests import spawn_request
 from node.coordinator.registry import coordinator_of
 from node.groups.announcements import Address, Announcements
 from node.metadata.service import Metadata
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 from replication.storage.store import Store
 
 

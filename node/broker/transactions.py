@@ -24,7 +24,6 @@ from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled
 from node.metadata.service import Metadata
-from node.records.entries import Command
 from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.transactions import (
@@ -35,9 +34,10 @@ from node.rpc.transactions import (
     StageOffsetsRpc,
     TransactionalCommandRpc,
 )
+from node.state.handlers import transactions
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +131,7 @@ class BrokerTransactions:
     def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
         """Build the request that opens a transaction in a partition."""
         parity = [True] if self._metadata.catalogue.features >= PARITY_FEATURE else []
-        return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, producer_id, serial, until_ms, *parity])
+        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, *parity))
 
     async def _begin(self, name: str, timeout_ms: int, user: str) -> ProducerEpoch:
         check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
@@ -169,9 +169,9 @@ class BrokerTransactions:
             try:
                 await pending.wait()
             except TransactionAborted as refused:
-                if "clock_ms" not in refused.details:
+                if refused.clock_ms is None:
                     raise
-                ahead[group] = refused.details["clock_ms"]
+                ahead[group] = refused.clock_ms
         if ahead:
             await self._join_groups(key, list(ahead))
             retries = [self._rpc.call(group, begin(clock_ms + LATE_MS)) for group, clock_ms in ahead.items()]
@@ -189,7 +189,7 @@ class BrokerTransactions:
         if not 0 <= partition < len(topic.groups):
             raise NotFound(f"{name} has no partition {partition}; nothing was done")
         ranges = [list(item) for item in items]
-        command = [Command.ACK_IN_TRANSACTION, key.producer_id, key.epoch, subscription, ranges]
+        command = transactions.ack(key.producer_id, key.epoch, subscription, ranges)
         records, lost = await self._rpc.call(topic.groups[partition], TransactionalCommandRpc(command)).wait()
         return Settled(records, [(first, last) for first, last in lost])
 

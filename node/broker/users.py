@@ -23,8 +23,8 @@ from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
 from plait.wire.errors import NameInvalid, NotFound
 from plait.wire.passwords import normalize
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 
 class UserInfo(Struct, frozen=True):

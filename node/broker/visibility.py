@@ -11,8 +11,8 @@ from node.metadata.service import CATCH_UP_MS, Metadata
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catalogue-version"
 """Peer channel whose request is [version]. Needs feature level 6."""

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replication.runtime.environment import Clock
+from replication.runtime.environment import NS_PER_MS, Clock
 
-NS_PER_MS = 1_000_000
 TOLERANCE_MS = 5_000
 """Clocks that differ by no more than this agree."""
 STEP_MS = 15_000
@@ -41,6 +40,7 @@ class ClusterClock:
         self.status = ClockStatus()
         self.monotonic_ns = system.monotonic_ns
         self.sleep_until = system.sleep_until
+        self.sleep_ms = system.sleep_ms
         self.set(system.wall_ms())
 
     def set(self, wall_ms: int) -> None:

@@ -9,13 +9,13 @@ from typing import Any
 import structlog
 
 from node.clock.agreement import Reading, agree, choose_time
-from node.clock.cluster_clock import NS_PER_MS, STEP_MS, ClusterClock
+from node.clock.cluster_clock import STEP_MS, ClusterClock
 from node.clock.time_file import read_time, write_time
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
-from replication.runtime.environment import Environment
+from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "clock"
 """Peer channel. A node of an older version refuses it, and has no say."""
@@ -157,4 +157,4 @@ class ClockMonitor:
         self._is_saving = False
 
     async def _sleep(self, duration_ms: int) -> None:
-        await self._clock.sleep_until(self._clock.monotonic_ns() + duration_ms * NS_PER_MS)
+        await self._clock.sleep_ms(duration_ms)

@@ -26,7 +26,9 @@ from cluster.consumer_groups.deadlines import Deadlines
 from node.groups.command_replica import CommandReplica
 from plait.wire.errors import PlaitError, StaleGeneration
 from replication.group.driver import Group
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 MemberKey = tuple[str, str]
@@ -36,7 +38,6 @@ ISSUED_IDS_MAX = 20_000
 """Maximum member ids that have been issued and not yet used. A client whose id is dropped asks for another."""
 TIMEOUT_RETRY_MS = 200
 """Delay before a timeout is proposed again if it has had no effect."""
-NS_PER_MS = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,7 +60,8 @@ from node.groups.command_replica import CommandReplica
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from replication.group.driver import Group
 from replication.machine.interface import NewerVersion, RestoreCallback, Steps, gather_steps
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise
 
 MemberKey = tuple[str, str]
 """(consumer group name, member id)."""

@@ -21,8 +21,9 @@ from node.groups.registry import GroupRegistry, initial_membership
 from plait.wire.errors import Unavailable
 from plait.wire.partitioning import partition_for_key
 from replication.group.driver import Group
-from replication.runtime.actor import Host, rejected
+from replication.runtime.actor import Host
 from replication.runtime.environment import Clock
+from replication.runtime.promise import rejected
 
 
 @dataclass(frozen=True, slots=True)

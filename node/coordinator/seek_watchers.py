@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from cluster.consumer_groups.deadlines import Deadlines
 from plait.wire.errors import LimitReached, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 SEEK_WAITS_MAX = 50_000
 """Maximum waiting readers per coordinator partition."""

@@ -26,7 +26,9 @@ from cluster.transactions.table import IDLE, STATES, Decision, ProducerEpoch, Tr
 from node.groups.command_replica import CommandReplica
 from plait.wire.errors import NotFound, Overloaded
 from replication.group.driver import Group
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
 
 BEGIN_RETRY_MS = 20
 """Retry delay suggested while the previous transaction with the same id is finishing."""
@@ -34,7 +36,6 @@ FINISH_WAIT_MS = 3_000
 """How long the response to a commit or abort waits for the participants to apply it."""
 MARKER_RETRY_MS = 200
 """Delay before a failed marker or abort is retried."""
-NS_PER_MS = 1_000_000
 
 TransactionKey = tuple[str, int, int]
 """(transactional id, producer id, serial)."""
@@ -84,57 +85,34 @@ class TransactionCoordinator(Actor):
 
     def start(self, command: BeginTransaction | InitProducer | ExtendTransaction) -> Promise[ProducerEpoch]:
         """Submit a command that fails with Overloaded while the previous transaction is still finishing."""
-        promise: Promise[ProducerEpoch] = Promise()
 
-        def begun(done: Promise[ProducerEpoch | None]) -> None:
-            if done.error is not None:
-                promise.reject(done.error)
-            elif done.value is None:
-                promise.reject(
-                    Overloaded(
-                        f"the previous transaction of {command.name} is still finishing; try again",
-                        reason="transaction",
-                        retry_after_ms=BEGIN_RETRY_MS,
-                    )
+        def begun(epoch: ProducerEpoch | None) -> ProducerEpoch:
+            if epoch is None:
+                raise Overloaded(
+                    f"the previous transaction of {command.name} is still finishing; try again",
+                    reason="transaction",
+                    retry_after_ms=BEGIN_RETRY_MS,
                 )
-            else:
-                promise.resolve(done.value)
+            return epoch
 
-        self._submit(command).then(begun)
-        return promise
+        return self._submit(command).map(begun)
 
     def extend(self, command: ExtendTransaction) -> Promise[tuple[int, int]]:
         """Add Raft groups to a Kafka producer's transaction. Return its serial, and its deadline as in `join`."""
-        promise: Promise[tuple[int, int]] = Promise()
-
-        def extended(done: Promise[ProducerEpoch]) -> None:
-            transaction = self._table.get(command.name)
-            if done.error is not None:
-                promise.reject(done.error)
-            else:
-                assert transaction is not None, "the transaction must exist after it was extended"
-                promise.resolve((done.result().epoch, transaction.until_ms))
-
-        self.start(command).then(extended)
-        return promise
+        return self.start(command).map(lambda started: (started.epoch, self._until_ms(command.name)))
 
     def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
         """Add Raft groups to a transaction, and return the timestamp in ms after which they refuse to open it.
 
         Fails with ProducerFenced or LimitReached.
         """
-        promise: Promise[int] = Promise()
+        joined = self._submit(JoinTransaction(name, producer_id, epoch, groups, self._wall_ms()))
+        return joined.map(lambda _: self._until_ms(name))
 
-        def joined(done: Promise[None]) -> None:
-            transaction = self._table.get(name)
-            if done.error is not None:
-                promise.reject(done.error)
-            else:
-                assert transaction is not None, "the transaction must exist after a successful join"
-                promise.resolve(transaction.until_ms)
-
-        self._submit(JoinTransaction(name, producer_id, epoch, groups, self._wall_ms())).then(joined)
-        return promise
+    def _until_ms(self, name: str) -> int:
+        transaction = self._table.get(name)
+        assert transaction is not None, "a transaction exists after Raft groups have joined it"
+        return transaction.until_ms
 
     def end(self, name: str, producer_id: int, epoch: int, committed: bool, reason: str) -> Promise[Decision]:
         """Commit or abort a transaction, unless it is already decided, and return the outcome.

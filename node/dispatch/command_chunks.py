@@ -14,48 +14,20 @@ from typing import Any
 
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.delivery.subscription import Settled
-from node.records.entries import Command
+from node.state.handlers.declaration import ENTRY_RANGES_MAX, Costs
+from node.state.handlers.table import declaration_of
 from node.structures.ranges import Range, normalize
 from plait.wire.errors import PlaitError
-
-ENTRY_RANGES_MAX = 100
-"""Work budget of one log entry, in record ranges, chosen so that the entry is applied in less than 5 ms."""
-
-SETTLE_COMMANDS = frozenset(
-    {Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.RELEASE, Command.EXTEND, Command.REJECT}
-    | {Command.ACK_DELIVERED, Command.SET_VISIBILITY}
-)
-"""Commands that act on a list of leased offset ranges, and so can be split without changing their effect."""
-
-STEP_COMMANDS = frozenset(
-    {Command.DUE_STEP, Command.CONSUMER_GONE_STEP, Command.NODE_RESTARTED_STEP, Command.END_TRANSACTION}
-)
-"""Commands that do a bounded part of a larger job. Their last element limits the offset ranges processed."""
-
-FULL_ENTRY_COMMANDS = frozenset(
-    {Command.CLAIM, Command.PURGE, Command.REDRIVE_STEP, Command.FILTER, Command.TRIM, Command.TRIM_DEAD_LETTERS}
-)
-"""Commands that can be slow to apply, and so never share a log entry with another command."""
 
 FIRST_STEP_RUNS = 10
 """Offset ranges that a multi-step command processes in its first step; small, so that it can share a log entry."""
 STEPS_PER_ROUND_MAX = 16
 """Maximum steps of a multi-step command that the leader proposes before it waits for their results."""
 
-STEP_COMMAND_OF = {
-    Command.DUE: Command.DUE_STEP,
-    Command.CONSUMER_GONE: Command.CONSUMER_GONE_STEP,
-    Command.NODE_RESTARTED: Command.NODE_RESTARTED_STEP,
-    Command.END_TRANSACTION: Command.END_TRANSACTION,
-}
-"""Maps each command with unbounded work to the variant that does the work in bounded steps."""
-
 Waiter = Callable[[Any], None]
 """A callback that receives the result of a proposed batch or command, or a PlaitError."""
 QueuedCommand = tuple[list[Any], Waiter]
 """A command and the callback for its result."""
-Costs = Callable[[str, int, int], int]
-"""Estimates the work to update records, given (subscription, first offset, last offset)."""
 Cut = Callable[[str, Sequence[int], int], Iterable[Sequence[int]]]
 """Splits a leased offset range into cheaper parts, given (subscription, (lease id, first, last), maximum cost)."""
 
@@ -86,8 +58,10 @@ def _split_command(
     command: list[Any], waiter: Waiter, costs: Costs, cut: Cut
 ) -> Iterable[tuple[int, QueuedCommand]]:
     """Split a command into (cost, part) pairs sized for one log entry. `waiter` gets one combined result."""
-    if command[0] not in SETTLE_COMMANDS:
-        return ((_cost_of(command, costs), (command, waiter)),)
+    declared = declaration_of(command)
+    if not declared.settles:
+        cost = declared.cost if isinstance(declared.cost, int) else max(1, declared.cost(costs, *command[1:]))
+        return ((cost, (command, waiter)),)
     kind, subscription, items, *more = command
     if len(items) == 1 and (cost := costs(subscription, items[0][1], items[0][2])) <= ENTRY_RANGES_MAX:
         return ((max(1, cost), (command, waiter)),)
@@ -115,29 +89,6 @@ def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
         leases.setdefault(lease_id, []).append((first, last))
     for lease_id, ranges in leases.items():
         yield from ([lease_id, *each] for each in normalize(ranges))
-
-
-def _cost_of(command: list[Any], costs: Costs) -> int:
-    match command:
-        case [Command.LEASE | Command.MAKE_DURABLE, subscription, _, _, ranges, *_] | [
-            Command.EVICT,
-            subscription,
-            ranges,
-            _,
-        ]:
-            return max(1, sum([costs(subscription, first, last) for first, last in ranges]))
-        case [Command.ACK_IN_TRANSACTION, _, _, subscription, items]:
-            # Never split, because it must be atomic.
-            return max(1, sum(costs(subscription, first, last) for _, first, last in items))
-        case [Command.REDELIVER | Command.REDELIVERED | Command.ROUTE_DEAD_LETTERS, *_]:
-            return ENTRY_RANGES_MAX
-        case [Command.STREAM_GROUP, *_]:
-            return ENTRY_RANGES_MAX // 10  # its work depends on the pending entries, and is usually small
-        case [Command.DROP | Command.DEAD_LETTER, _, records, *_]:
-            return max(1, min(int(records), ENTRY_RANGES_MAX))  # each record may be a separate range
-    if command[0] in FULL_ENTRY_COMMANDS:
-        return ENTRY_RANGES_MAX
-    return int(command[-1]) if command[0] in STEP_COMMANDS else 1
 
 
 class _CombinedResult:
@@ -169,7 +120,7 @@ def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter, f
 
     Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
-    step = STEP_COMMAND_OF.get(command[0])
+    step = declaration_of(command).step
     if step is None or features < EXTENDED_OPERATIONS_FEATURE:
         commands.append((command, waiter))
     else:

@@ -15,12 +15,13 @@ import structlog
 
 from node.delivery.lease_owners import is_node_owner
 from node.delivery.subscription import LeaseItem, SharedSubscription
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX, Waiter
+from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant, LeasedRun
 from node.dispatch.lease_selector import LeaseSelector
 from node.dispatch.poison_isolation import isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.cache import RecordCache
+from node.state.handlers.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.empty_deque import EMPTY_DEQUE

@@ -22,16 +22,12 @@ from itertools import chain
 from typing import Any
 
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
-from node.dispatch.command_chunks import (
-    ENTRY_RANGES_MAX,
-    SETTLE_COMMANDS,
-    QueuedCommand,
-    Waiter,
-    combine_results,
-    ignore_result,
-)
+from node.dispatch.command_chunks import QueuedCommand, Waiter, combine_results, ignore_result
 from node.dispatch.consumer import Grant
 from node.records.entries import LEASE_POSITIONS, Command
+from node.state.handlers import leases as lease_commands
+from node.state.handlers.declaration import ENTRY_RANGES_MAX
+from node.state.handlers.table import declaration_of
 from node.structures.ranges import Range
 from plait.wire.errors import PlaitError
 
@@ -158,7 +154,7 @@ class SoftLeases:
         if not soft_items:
             return ((command, waiter),)
         on_result = combine_results(2, waiter) if others else waiter
-        acked = [Command.ACK_SOFT, subscription, soft_items], partial(self._on_acked, soft_items, on_result)
+        acked = lease_commands.ack_soft(subscription, soft_items), partial(self._on_acked, soft_items, on_result)
         return (acked, ([kind, subscription, others], on_result)) if others else (acked,)
 
     def order_commands(self, commands: list[QueuedCommand], log_time_ms: int) -> list[QueuedCommand]:
@@ -166,7 +162,7 @@ class SoftLeases:
         self._now_ms = log_time_ms
         last = self._due(log_time_ms)
         for at, (command, waiter) in enumerate(commands):
-            if command[0] in SETTLE_COMMANDS:
+            if declaration_of(command).settles:
                 if self._held and command[0] != Command.ACK_SOFT:
                     last = max(last, *(item[0] for item in command[2] if item[0] in self._held), 0)
                 continue
@@ -224,8 +220,11 @@ class SoftLeases:
     def _make_durable(self, lease_id: int) -> list[QueuedCommand]:
         lease = self._writing[lease_id] = self._remove(lease_id)
         consumer = lease.grant.consumer
-        prefix = [Command.MAKE_DURABLE, consumer.subscription, consumer.consumer_id, lease.lease_ms]
-        commands = [[*prefix, ranges, lease_id, lease.leased_ms] for ranges in _split_ranges(lease)]
+        owner = consumer.subscription, consumer.consumer_id
+        commands = [
+            lease_commands.make_durable(*owner, lease.lease_ms, ranges, lease_id, lease.leased_ms)
+            for ranges in _split_ranges(lease)
+        ]
         last = commands.pop()  # the chunks are proposed together, so one result covers all
         return [*((command, ignore_result) for command in commands), (last, partial(self._on_durable, lease))]
 

@@ -20,7 +20,8 @@ from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Actor, Host, Promise, resolved
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "announce"
 """Peer channel for announcements."""

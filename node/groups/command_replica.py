@@ -15,7 +15,8 @@ from node.records.entries import KIND_COMMANDS
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange, Steps
-from replication.runtime.actor import Actor, Host, Promise, rejected
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 COMMANDS_IN_FLIGHT = 4_096
@@ -101,7 +102,7 @@ class CommandReplica(Actor):
 
     def when_current(self, read: Callable[[], T]) -> Promise[T]:
         """Call `read` once everything committed before this call is applied."""
-        return linearizable_read(self.read_index(), read)
+        return self.read_index().map(lambda _: read())
 
     def _not_leader_error(self) -> PlaitError:
         return self._refusal(self.name, self.group)
@@ -172,20 +173,3 @@ class CommandReplica(Actor):
                     "check before retrying"
                 )
             )
-
-
-def linearizable_read(confirmed: Promise[int], read: Callable[[], T]) -> Promise[T]:
-    """Call `read` once ReadIndex has confirmed that the local state is current."""
-    result: Promise[T] = Promise()
-
-    def on_result(done: Promise[int]) -> None:
-        if done.error is not None:
-            result.reject(done.error)
-            return
-        try:
-            result.resolve(read())
-        except PlaitError as error:  # for example, offsets that an open transaction has staged
-            result.reject(error)
-
-    confirmed.then(on_result)
-    return result

@@ -19,8 +19,8 @@ from replication.machine.interface import Role
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import FollowerStatus
-from replication.runtime.actor import Promise, resolved
-from replication.runtime.environment import Clock
+from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "ending"
 """Peer channel for shutdown announcements."""
@@ -32,7 +32,6 @@ TRANSFERS = 64
 """Maximum concurrent leadership transfers."""
 RETRY_MS = 50
 """Delay after a round in which every transfer failed."""
-NS_PER_MS = 1_000_000
 
 _logger = structlog.get_logger("plait.node")
 
@@ -101,7 +100,7 @@ class ControlledShutdown:
             transfers.append(group.transfer(successor.replica))
         await _wait_all(transfers)
         if all(promise.error is not None for promise in transfers):
-            await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+            await self._clock.sleep_ms(RETRY_MS)
         return True
 
     def _led_groups(self) -> list[Group]:

@@ -15,12 +15,12 @@ import structlog
 
 from cluster.admission.disk_pressure import DiskPressure, at_least
 from cluster.admission.limits import NodePressure, Storage
-from cluster.admission.rates import NS_PER_MS
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "space"
 """Peer channel for disk pressure reports."""

@@ -41,7 +41,7 @@ class LeaderCache:
 
     def on_not_leader(self, group: int, node: int, error: NotLeader) -> None:
         """Update the cache from a NotLeader error and its leader hint."""
-        term, leader = error.details.get("term", 0), error.details.get("leader", 0)
+        term, leader = error.term, error.leader
         self.invalidate(group, node)
         if isinstance(term, int) and isinstance(leader, int) and leader and leader != node:
             self._table.record_hint(group, Leader(leader, term))

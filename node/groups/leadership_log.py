@@ -12,10 +12,10 @@ import structlog
 
 from replication.group.driver import Group
 from replication.machine.interface import Role, RoleChange
+from replication.runtime.environment import NS_PER_MS
 
 REPORT_MS = 1_000
 """Minimum interval between leadership summaries in the log."""
-NS_PER_MS = 1_000_000
 
 _logger = structlog.get_logger("plait.node")
 

@@ -22,7 +22,8 @@ from cluster.model.commands import Command, CompleteReassignment, Reassign
 from cluster.placement.assignment import Assignment
 from replication.group.driver import Group
 from replication.raft.follower_lag import FollowerStatus
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.node")
 

@@ -19,8 +19,8 @@ from node.metadata.identity import NodeIdentity
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
 from replication.runtime.environment import Clock
+from replication.runtime.promise import Promise, resolved
 
 _logger = structlog.get_logger("plait.node")
 

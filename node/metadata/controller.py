@@ -19,7 +19,8 @@ from cluster.model.commands import Command, Reassign, RemoveNode, SetLiveness
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment, Placement
 from cluster.placement.rebalance import is_obsolete
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.controller")
 

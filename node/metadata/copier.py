@@ -16,12 +16,12 @@ from cluster.catalogue.machine import Catalogue
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, resolved
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catalogue-copy"
 """Requests are [applied index]. Responses are [leader, is a snapshot], with a snapshot or a list of commands."""
-POLL_INTERVAL_NS = 50_000_000
+POLL_INTERVAL_MS = 50
 POLL_TIMEOUT_MS = 2_000
 RECENT_BYTES = 256 * 1024
 """Size of the latest commands that each node keeps for polls. A node that is further behind gets a snapshot."""
@@ -89,7 +89,7 @@ class CatalogueCopier:
             attempts += 1
             if sources := [node for node in peers.nodes_up() if node not in peers.withdrawn]:
                 await self._poll(self.leader if self.leader in sources else sources[attempts % len(sources)])
-            await clock.sleep_until(clock.monotonic_ns() + POLL_INTERVAL_NS)
+            await clock.sleep_ms(POLL_INTERVAL_MS)
         self._polling, self._reported_leader = False, 0
 
     async def _poll(self, node: int) -> None:

@@ -47,7 +47,7 @@ class AddressExchange:
         clock, peers = self._environment.clock, self._peers
         with self._scope:
             while True:
-                await clock.sleep_until(clock.monotonic_ns() + EXCHANGE_INTERVAL_MS * 1_000_000)
+                await clock.sleep_ms(EXCHANGE_INTERVAL_MS)
                 if peers.nodes_up() == peers.nodes_known():
                     continue
                 connected = [address for node in peers.nodes_up() if (address := peers.link(node).address)]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import astuple
-from functools import partial
 from typing import Any
 
 from cluster.catalogue.machine import ProducerBlock, Result, Value
@@ -18,7 +17,7 @@ from cluster.model.topic_settings import settings_from, settings_to_store
 from plait.wire.errors import BadRequest, PlaitError, from_wire
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 CHANNEL = "catalogue"
 """Peer channel for catalogue requests."""
@@ -54,22 +53,12 @@ class CatalogueRpc:
         return int(head[0])
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        response: Promise[Response] = Promise()
         match head:
             case ["submit"]:
-                self._submit_local(bytes(payload)).then(partial(_respond, response, _encode))
+                return self._submit_local(bytes(payload)).map(lambda result: (_encode(result), []))
             case ["read"]:
-                self._read_local().then(partial(_respond, response, lambda version: [version]))
-            case _:
-                raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
-        return response
-
-
-def _respond(response: Promise[Response], encode: Callable[[Any], list[Any]], done: Promise[Any]) -> None:
-    if done.error is not None:
-        response.reject(done.error)
-    else:
-        response.resolve((encode(done.result()), []))
+                return self._read_local().map(lambda version: ([version], []))
+        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
 
 def _encode(result: Result) -> list[Any]:

@@ -50,8 +50,9 @@ from plait.wire.pinning import parse_pinned
 from replication.machine.interface import RestoreCallback
 from replication.peers.join import Join
 from replication.peers.peers import Peers
-from replication.runtime.actor import Host, Promise
+from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise, spawn
 
 _logger = structlog.get_logger("plait.node")
 
@@ -120,7 +121,7 @@ class Metadata:
         while True:
             if self.replica.failure:
                 # A disk failure stops the node with a more specific error. Let that one come first.
-                await self._clock.sleep_until(self._clock.monotonic_ns() + JOIN_RETRY_MS * 1_000_000)
+                await self._clock.sleep_ms(JOIN_RETRY_MS)
                 raise StorageDamaged(f"the catalogue cannot be served: {self.replica.failure}")
             try:
                 await self._bootstrap_if_needed()
@@ -182,17 +183,9 @@ class Metadata:
 
     def submit_nowait(self, command: Command) -> Promise[Value]:
         """Timestamp a command and submit it in a background task, for callers that cannot await."""
-        promise: Promise[Value] = Promise()
-        self._tasks.spawn(
-            "catalogue/ask", self._submit_into, promise, replace(command, log_time_ms=self._clock.wall_ms())
+        return spawn(
+            self._tasks, "catalogue/ask", self.submit(replace(command, log_time_ms=self._clock.wall_ms()))
         )
-        return promise
-
-    async def _submit_into(self, promise: Promise[Value], command: Command) -> None:
-        try:
-            promise.resolve(await self.submit(command))
-        except PlaitError as error:
-            promise.reject(error)
 
     async def add_node(self, join: Join) -> Node:
         """Add a joining node to the catalogue, which assigns its id. Raises PlaitError."""
@@ -352,16 +345,7 @@ class Metadata:
 
     def _confirmed_version(self) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see."""
-        response: Promise[int] = Promise()
-
-        def confirmed(done: Promise[int]) -> None:
-            if done.error is not None:
-                response.reject(done.error)
-            else:
-                response.resolve(self.catalogue.version)
-
-        self.replica.read_index().then(confirmed)
-        return response
+        return self.replica.when_current(lambda: self.catalogue.version)
 
     async def wait_for_version(self, version: int) -> None:
         """Wait until the local catalogue reaches `version`. Raises OutcomeUnknown after CATCH_UP_MS."""

@@ -20,8 +20,8 @@ from replication.machine.interface import Role
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import CAUGHT_UP_MS
-from replication.runtime.actor import Promise, resolved
-from replication.runtime.environment import Clock
+from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catch-up"
 """Peer channel on which a node asks for the commit indexes that it has yet to reach."""
@@ -32,7 +32,6 @@ ROUNDS_MAX = 3
 ASK_MS = 10_000
 TARGETS_MAX = 1_000
 """Maximum groups in one response. A node that lags in more of them asks for the rest."""
-NS_PER_MS = 1_000_000
 
 
 class CatchUp:
@@ -127,4 +126,4 @@ class CatchUp:
         return resolved((sorted(targets)[:TARGETS_MAX], []))
 
     async def _pause(self) -> None:
-        await self._clock.sleep_until(self._clock.monotonic_ns() + POLL_MS * NS_PER_MS)
+        await self._clock.sleep_ms(POLL_MS)

@@ -8,10 +8,9 @@ from collections.abc import Callable
 import structlog
 
 from cluster.admission.limits import NodePressure, Storage
-from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.cluster_settings import ClusterSettings
 from node.groups.leadership_log import LeadershipLog
-from replication.runtime.environment import Environment
+from replication.runtime.environment import NS_PER_MS, Environment
 from replication.storage.store import Store
 
 SAMPLE_INTERVAL_MS = 100

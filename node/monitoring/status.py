@@ -23,8 +23,8 @@ from plait.wire.errors import BadRequest, PlaitError
 from replication.group.driver import Group
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
-from replication.runtime.environment import Environment
+from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.promise import Promise
 from replication.storage.store import Store
 
 CHANNEL = "status"
@@ -37,7 +37,6 @@ LAGGING_PARTITIONS = 20
 """Maximum under-replicated partitions that one node lists. The total is always reported."""
 LISTED_PARTITIONS = 30
 """Maximum lagging replicas listed across all nodes."""
-NS_PER_MS = 1_000_000
 
 
 class StatusService:

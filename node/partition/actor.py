@@ -52,7 +52,8 @@ from node.structures.shared_event import set_and_share
 from plait.wire.errors import InternalError, NotLeader, PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Range, RestoreCallback, Role, RoleChange, Steps
-from replication.runtime.actor import Actor, Promise
+from replication.runtime.actor import Actor
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 

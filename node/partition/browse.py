@@ -38,8 +38,8 @@ from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, StorageDamaged
 from plait.wire.filters import Filter
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 BROWSE_REQUESTS_MAX = 4

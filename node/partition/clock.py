@@ -7,10 +7,10 @@ errors are left to node/partition/time_correction.py.
 
 from __future__ import annotations
 
+from replication.runtime.environment import NS_PER_MS
+
 SLEW_PERCENT = 5
 """Maximum percentage by which log time runs faster or slower than monotonic time while being corrected."""
-
-_NS_PER_MS = 1_000_000
 
 
 class LogClock:
@@ -30,22 +30,22 @@ class LogClock:
         """
         if not self._started:
             self._started = True
-            self._log_time_ns = max(wall_ms, floor_ms) * _NS_PER_MS
+            self._log_time_ns = max(wall_ms, floor_ms) * NS_PER_MS
         else:
             elapsed_ns = max(0, monotonic_ns - self._monotonic_ns)
-            error_ns = wall_ms * _NS_PER_MS - (self._log_time_ns + elapsed_ns)
+            error_ns = wall_ms * NS_PER_MS - (self._log_time_ns + elapsed_ns)
             slew_ns = elapsed_ns * SLEW_PERCENT // 100
             self._log_time_ns += elapsed_ns + max(-slew_ns, min(slew_ns, error_ns))
-            self._log_time_ns = max(self._log_time_ns, floor_ms * _NS_PER_MS)
+            self._log_time_ns = max(self._log_time_ns, floor_ms * NS_PER_MS)
         self._monotonic_ns = max(monotonic_ns, self._monotonic_ns)
-        return self._log_time_ns // _NS_PER_MS
+        return self._log_time_ns // NS_PER_MS
 
     def monotonic_ns_at(self, log_time_ms: int) -> int:
         """Estimate the monotonic time at which `log_time_ms` is reached, ignoring slew.
 
         A timer set from this may fire early by up to SLEW_PERCENT of its wait, and must then be set again.
         """
-        return self._monotonic_ns + max(0, log_time_ms * _NS_PER_MS - self._log_time_ns)
+        return self._monotonic_ns + max(0, log_time_ms * NS_PER_MS - self._log_time_ns)
 
     def reset(self) -> None:
         """Restart from wall time, at the beginning of a term."""

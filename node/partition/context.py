@@ -25,8 +25,9 @@ from plait.wire.dead_letters import Headers
 from plait.wire.errors import Unavailable
 from plait.wire.queue_arguments import dead_letters_at_most_once
 from replication.group.driver import Group
-from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
+from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise, rejected
 
 
 async def _no_dead_letters(_: Topic) -> bool:

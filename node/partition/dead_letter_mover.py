@@ -12,8 +12,8 @@ from node.records.cache import RecordCache
 from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource, Outbox, StateLookup, pack_dead_letters
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Range
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.partition")
 
@@ -129,7 +129,7 @@ class DeadLetterMover:
                 except PlaitError as error:
                     self.problem = error.message
                     self._warning.log(target, str(error))
-                    await self._clock.sleep_until(self._clock.monotonic_ns() + MOVE_RETRY_MS * 1_000_000)
+                    await self._clock.sleep_ms(MOVE_RETRY_MS)
         finally:
             self._moving, self.problem = False, ""
             self._source.clear()

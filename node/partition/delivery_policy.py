@@ -16,7 +16,7 @@ from node.dispatch.consumer import Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.soft_leases import SoftLease
 from node.partition.publish import PublishHandler
-from node.records.entries import Command
+from node.state.handlers import leases as lease_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.queue_arguments import is_quorum
 from replication.runtime.environment import Clock
@@ -132,7 +132,7 @@ class DeliveryPolicy:
 
 def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:
     consumer = grant.consumer
-    command = [Command.LEASE.value, consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges]
+    command = lease_commands.lease(consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges)
     if dispatcher.large:
         command += consumer.whole_groups, True
     elif consumer.whole_groups:

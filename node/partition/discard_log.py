@@ -7,11 +7,11 @@ from typing import Any
 
 import structlog
 
-from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.machine import Catalogue
 from node.delivery.discard_counts import COMPACTED, DELETED, PURGED, SEEK, DiscardCounts
 from node.partition.counters import TrafficCounters
 from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS
 
 _logger = structlog.get_logger("plait.partition")
 

@@ -9,7 +9,6 @@ from typing import Any
 
 import trio
 
-from cluster.admission.rates import NS_PER_MS
 from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
 from cluster.model.features import PARITY_FEATURE
 from node.delivery.record_state import REASONS
@@ -18,7 +17,6 @@ from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, BlockedWarning, TargetPartition
 from node.partition.dead_letter_routing import death_counts, rerouted, routing_keys
 from node.records.cache import RecordCache
-from node.records.entries import Command
 from node.state.dead_letter_outbox import (
     MOVE_BYTES,
     MOVE_RECORDS,
@@ -31,12 +29,13 @@ from node.state.dead_letter_outbox import (
     unseen_queues,
     with_death,
 )
+from node.state.handlers import dead_letters
 from node.state.machine import PartitionState
 from node.state.routed_dead_letters import OutboxEntry, Route
 from plait.wire.batch import BatchBuilder, Record
-from plait.wire.errors import PlaitError, SequenceOutOfOrder, Unavailable
+from plait.wire.errors import Overloaded, PlaitError, SequenceOutOfOrder, Unavailable
 from plait.wire.queue_arguments import keeps_unroutable_dead_letters
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 BATCH_COPIES_MAX = 4_096
 """The number of (record, target) pairs at which a routed batch is closed."""
@@ -114,9 +113,11 @@ class ExchangeMover:
                     target = self._router.queue_name(key)
                     self._tasks[key] = f"{target}: {error.message}" if target else error.message
                     warning.log(target, str(error))
-                    delay_ms = full_ms if "fits" in error.details else MOVE_RETRY_MS
+                    delay_ms = (
+                        full_ms if isinstance(error, Overloaded) and error.fits is not None else MOVE_RETRY_MS
+                    )
                     full_ms = min(2 * full_ms, MOVE_RETRY_MS)
-                    await clock.sleep_until(clock.monotonic_ns() + delay_ms * NS_PER_MS)
+                    await clock.sleep_ms(delay_ms)
         finally:
             del self._tasks[key]
             if not self._tasks:
@@ -129,7 +130,7 @@ class ExchangeMover:
         choices = await self._choose(route, entries)
         if term == self._term:
             deleted = sorted(filter(self._context.is_deleted, self._state.outbox.routed.sequences))
-            await self._submit([Command.ROUTE_DEAD_LETTERS, list(route), choices, deleted]).wait()
+            await self._submit(dead_letters.route(list(route), choices, deleted)).wait()
 
     async def _choose(self, route: Route, entries: list[OutboxEntry]) -> list[list[Any]]:
         """Return [first, last, targets, whether a cycle was cut] for as many records as fit in one batch."""
@@ -185,7 +186,7 @@ class ExchangeMover:
                         raise
             part = [[sequence, records]] if records < total else []
         if term == self._term:
-            moved = await self._submit([Command.DEAD_LETTERS_ROUTED, target, batch.number, name, *part]).wait()
+            moved = await self._submit(dead_letters.routed(target, batch.number, name, *part)).wait()
             self._traffic.dead_lettered_records += moved
 
     async def _store(
@@ -222,9 +223,9 @@ def _acceptable_records(error: PlaitError, sequence: int) -> int:
 
     A target that is ahead has a part from an earlier attempt. That part may not be committed, so it is sent again.
     """
-    if isinstance(error, SequenceOutOfOrder):
-        return int(error.details.get("expected", sequence) - sequence) % SEQUENCES
-    return int(error.details.get("fits", 0))
+    if isinstance(error, SequenceOutOfOrder) and error.expected is not None:
+        return (error.expected - sequence) % SEQUENCES
+    return error.fits or 0 if isinstance(error, Overloaded) else 0
 
 
 def _size_bytes(record: Record) -> int:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from cluster.admission.rates import NS_PER_MS
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_origins import origin_of
 from node.partition.transfer_replica import TransferReplica
@@ -24,6 +23,7 @@ from node.structures.paged_ranges import PagedRanges, paged
 from plait.wire.errors import NotFound, Overloaded, StorageDamaged
 from replication.machine.interface import Entry, Range
 from replication.machine.time_slice import TimeSlice
+from replication.runtime.environment import NS_PER_MS
 from replication.storage.log import GroupLog
 from replication.storage.ranges import count_within
 

@@ -17,8 +17,8 @@ from node.state.machine import PartitionState
 from plait.wire.batch import read_header
 from plait.wire.errors import LimitReached, OffsetOutOfRange, PlaitError
 from replication.machine.interface import Entry
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 WAITING_FETCHES = 20_000

@@ -16,8 +16,8 @@ from node.state.subscriptions import TopicSubscription
 from node.structures.ranges import Range, extend
 from plait.wire.errors import PlaitError, StorageDamaged
 from plait.wire.filters import Matcher
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 FILTER_SCAN_BYTES = 1 << 20
@@ -84,7 +84,7 @@ class FilterScanner:
                 try:
                     await self._step(self._subscribed.filtered_until)
                 except PlaitError:  # the read failed, or leadership was lost and the scan is about to stop
-                    await self._clock.sleep_until(self._clock.monotonic_ns() + FILTER_RETRY_MS * 1_000_000)
+                    await self._clock.sleep_ms(FILTER_RETRY_MS)
         finally:
             self._running = False
 

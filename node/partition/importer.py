@@ -13,8 +13,9 @@ from node.partition.context import PartitionContext
 from node.partition.dead_letter_origins import translate_origin
 from node.partition.leader import PartitionLeader
 from node.partition.transfer_replica import TransferReplica
-from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, encode_commands
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, encode_commands
 from node.records.export_pages import Page, PageBatch, decode_page
+from node.state.handlers import imports
 from node.state.handlers.imports import decoder_of
 from node.state.machine import PartitionState
 from plait.wire import Buffer
@@ -22,7 +23,7 @@ from plait.wire.errors import BadRequest, Overloaded, PlaitError
 from plait.wire.header import assign
 from replication.machine.interface import Proposal, Role, RoleChange
 from replication.machine.time_slice import TimeSlice
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 IMPORT_RETRY_MS = 200
 
@@ -90,14 +91,14 @@ class Importer:
         """Return the log entries for the parts of a page that are not imported yet."""
         progress, proposals = self._partition.state.imported, []
         if not progress.is_active:
-            proposals.append(self._command(0, [Command.IMPORT_BEGIN, page.export_id, page.snapshot_bytes]))
+            proposals.append(self._command(0, imports.begin(page.export_id, page.snapshot_bytes)))
         if hold:
             return proposals
         batches = [each for each in page.batches if each.base_offset >= progress.end]
         proposals += map(self._batch, batches)
         if chunk := page.chunk[progress.received_bytes - page.chunk_position :]:
             end = batches[-1].end if batches else progress.end
-            proposals.append(self._command(end, [Command.IMPORT_CHUNK, chunk]))
+            proposals.append(self._command(end, imports.add_chunk(chunk)))
         return proposals
 
     def _batch(self, each: PageBatch) -> Proposal:
@@ -126,7 +127,7 @@ class Importer:
             if done.error is None:
                 partition.role_changed(RoleChange(partition.publishes.term, Role.LEADER, ready=True))
 
-        command = self._command(state.imported.end, [Command.IMPORT_FINISH])
+        command = self._command(state.imported.end, imports.finish())
         finished = leader.proposals.propose_import(partition.group, [command])
         finished.then(restart_leader)
         await finished.wait()

@@ -8,9 +8,8 @@ from typing import Any, Protocol
 
 from cluster.admission.outcomes import Evict
 from cluster.admission.partition import PartitionAdmission
-from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, FIRST_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.topic_settings import Settings
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import SharedSubscription
@@ -48,11 +47,15 @@ from node.partition.receive import CancelReceive, Receive, ReceiveHandler
 from node.partition.retention import Retention
 from node.partition.settings_barrier import configure_commands
 from node.partition.subscription_sync import SubscriptionSync
-from node.records.entries import COMMANDS_SINCE, Command
+from node.records.entries import Command
+from node.state.handlers import dead_letters
+from node.state.handlers import leases as lease_commands
+from node.state.handlers.table import declaration_of
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError, Unavailable
 from replication.group.driver import Group
-from replication.runtime.actor import Promise
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
 
 
 class LeaderReplica(Protocol):
@@ -252,12 +255,12 @@ class PartitionLeader:
             case Alarm():
                 self._on_alarm(now_ns)
             case DeadLettered():
-                command = [Command.DEAD_LETTERED, QUEUE_SUBSCRIPTION, *message.moved]
+                command = dead_letters.dead_lettered(QUEUE_SUBSCRIPTION, *message.moved)
                 self.proposals.add(command, message.promise.complete)
 
     def _submit(self, message: Submit) -> None:
         try:
-            check_features(COMMANDS_SINCE.get(message.command[0], FIRST_FEATURE), self._context.features())
+            check_features(declaration_of(message.command).since, self._context.features())
         except PlaitError as error:
             message.promise.reject(error)
             return
@@ -350,13 +353,10 @@ class PartitionLeader:
                 self._dispatcher.deliver_lease(name, subscription, *result)
             message.promise.complete(result)
 
-        arguments = [
-            lease_ms or self._replica.topic.settings.lease_ms,
-            ranges,
-            idle_ms,
-            0 if self._policy.paused else limit,
-        ]
-        self.proposals.add([Command.CLAIM, subscription, name, *arguments, counts], on_claimed)
+        lease_ms, limit = lease_ms or self._replica.topic.settings.lease_ms, 0 if self._policy.paused else limit
+        self.proposals.add(
+            lease_commands.claim_idle(subscription, name, lease_ms, ranges, idle_ms, limit, counts), on_claimed
+        )
 
     def _grant(self) -> bool:
         """Lease records to consumers. Return whether the work limit was reached, so more may be available."""

@@ -13,7 +13,7 @@ from node.dispatch.command_chunks import FIRST_STEP_RUNS
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
 from node.partition.proposal_queue import ProposalQueue
-from node.records.entries import Command
+from node.state.handlers import lease_expiry
 from node.state.machine import PartitionState
 from plait.wire.errors import PlaitError
 
@@ -82,7 +82,7 @@ class LeaseExpiry:
             each is not None and is_connection(each.consumer) and self._dispatcher.find(each.consumer) is None
             for each in timeouts
         )
-        return self._with_loss([Command.DUE], EXCUSED if detached else CRASHED)
+        return self._with_loss(lease_expiry.due(), EXCUSED if detached else CRASHED)
 
     def release_commands(self, consumers: list[str], loss: Loss) -> list[list[Any]]:
         """Build the commands that requeue the records leased to `consumers`. Call this before detaching them."""
@@ -91,7 +91,7 @@ class LeaseExpiry:
             for shared in self._state.shared.values():
                 known.update(filter(shared.leased_by, consumers))
             consumers = [consumer for consumer in consumers if consumer in known]
-        return [self._with_loss([Command.CONSUMER_GONE, each], loss) for each in consumers]
+        return [self._with_loss(lease_expiry.consumer_gone(each), loss) for each in consumers]
 
     def release_dead_nodes(self) -> None:
         """Requeue the records of consumers that were connected to a node that restarted or died.
@@ -111,7 +111,7 @@ class LeaseExpiry:
         if attached:
             self._schedule_retry()
         for node in sorted(stale - attached):
-            command = self._with_loss([Command.NODE_RESTARTED, node, incarnation_of(node)], EXCUSED)
+            command = self._with_loss(lease_expiry.node_restarted(node, incarnation_of(node)), EXCUSED)
             self._proposals.add(command, self._on_node_released)
 
     def retry(self) -> None:

@@ -26,9 +26,10 @@ from node.delivery.attributes import RecordAttributes
 from node.delivery.body_sizes import BodySizes
 from node.delivery.record_state import RETURNED
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX, QueuedCommand
+from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.lease_selector import LeaseSelector
-from node.records.entries import Command
+from node.state.handlers import queues
+from node.state.handlers.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import Range, extend, normalize, subtract
 from node.structures.ranges import count as count_offsets
@@ -279,7 +280,7 @@ class LengthLimiter:
 
     def _eviction(self, reserved: list[Range], *, dead_letters: bool) -> QueuedCommand:
         self._shared.evicting += count_offsets(reserved)
-        command = [Command.EVICT, QUEUE_SUBSCRIPTION, reserved, dead_letters]
+        command = queues.evict(QUEUE_SUBSCRIPTION, reserved, dead_letters)
         return command, partial(_on_evicted, self._shared, reserved)
 
 

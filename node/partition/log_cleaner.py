@@ -25,16 +25,17 @@ from node.partition.context import PartitionContext
 from node.partition.kafka_segments import KafkaSegments
 from node.partition.mailbox import Submit
 from node.partition.retention import trim_steps
-from node.records.entries import Command, batch_of
+from node.records.entries import batch_of
 from node.records.rewrite import shrink_entry
 from node.state.compaction import GAPS_MAX, pack_ranges
+from node.state.handlers import retention
 from node.state.machine import PartitionState
 from node.structures.ranges import Range, extend, intersect, normalize
 from plait.wire import Buffer
 from plait.wire.batch import BatchHeader, Record, checked_records, read_header, sections
 from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
 from replication.machine.interface import Entry
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.compaction")
@@ -219,7 +220,7 @@ class LogCleaner:
         """Lift the gap limit and start a compaction pass, if they are due."""
         if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
             self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
-            self._post(Submit([Command.COMPACT, b"", True]))
+            self._post(Submit(retention.compact(b"", True)))
         due_ms = self._pass_due_ms(log_time_ms)
         if due_ms is not None and due_ms <= log_time_ms:
             self._running = True
@@ -318,13 +319,13 @@ class LogCleaner:
             skipped += len(found) - len(removable)
             if removable:
                 lift_limit = [True] if self._features() >= PARITY_FEATURE else []
-                await self._submit(term, pass_settings, [Command.COMPACT, pack_ranges(removable), *lift_limit])
+                await self._submit(term, pass_settings, retention.compact(pack_ranges(removable), *lift_limit))
         if skipped:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
             self._limits.paused(GAPS_LIMIT, f"compaction stops at {GAPS_MAX:,} gaps until every node is upgraded")
             return False
         self._limits.resumed(GAPS_LIMIT)
-        await self._submit(term, pass_settings, [Command.COMPACTED, until, tombstones, expired_before_ms])
+        await self._submit(term, pass_settings, retention.compacted(until, tombstones, expired_before_ms))
         self._tombstones_removed_before = expired_before
         await self._trim_to_size(term, pass_settings, until)
         return True
@@ -349,7 +350,7 @@ class LogCleaner:
                 start_offset = min(end, until)
         for step in trim_steps(state, start_offset):
             if self._settings == pass_settings:
-                await self._submit(term, pass_settings, [Command.TRIM, step])
+                await self._submit(term, pass_settings, retention.trim(step))
 
     async def _build_offset_map(self, term: int, until: int) -> tuple[OffsetMap, int]:
         """Build the offset map of the uncompacted records. Also return the offset up to which it is complete."""

@@ -9,7 +9,7 @@ from node.delivery.record_state import CRASHED, Loss
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Delivered
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Range
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 @dataclass(slots=True)

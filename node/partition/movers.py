@@ -14,11 +14,11 @@ from node.partition.exchange_mover import ExchangeMover
 from node.partition.mailbox import DeadLettered, Submit
 from node.partition.redrive_mover import RedriveMover
 from node.records.cache import RecordCache
-from node.records.entries import Command
 from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource
+from node.state.handlers import dead_letters
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.machine.interface import Range
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 
@@ -133,7 +133,7 @@ class Movers:
         return message.promise
 
     def _drop_cycle(self, gone: Range) -> Promise[Any]:
-        return self._submit([Command.DROP_DEAD_LETTER_CYCLE, QUEUE_SUBSCRIPTION, *gone])
+        return self._submit(dead_letters.drop_cycle(QUEUE_SUBSCRIPTION, *gone))
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

@@ -9,16 +9,18 @@ from typing import Any
 
 import structlog
 
+from cluster.model.features import FEATURES
 from node.dispatch.command_chunks import QueuedCommand, Waiter, enqueue, enqueue_all, ignore_result, pack_entries
 from node.dispatch.soft_leases import SoftLeases
 from node.partition.context import PartitionContext
 from node.partition.publish import Publish, PublishHandler
 from node.records.entries import KIND_COMMANDS, encode_commands
+from node.state.handlers.table import declaration_of
 from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.partition")
 
@@ -84,7 +86,10 @@ class ProposalQueue:
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
         for chunk in pack_entries(ordered, self._state.cost, self._state.split_item) if ordered else ():
             commands = [command for command, _ in chunk]
-            payload = encode_commands(publishes.log_time_ms, commands, self._context.features())
+            features = self._context.features()
+            is_known = features >= FEATURES or all(declaration_of(each).since <= features for each in commands)
+            assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
+            payload = encode_commands(publishes.log_time_ms, commands, features)
             proposals.append(Proposal(KIND_COMMANDS, publishes.proposed_next or self._import_end, 0, payload))
             waiters.append([waiter for _, waiter in chunk])
         self.commands.clear()

@@ -35,19 +35,20 @@ from node.records.delivery_options import (
     parse_options,
     resolve_attributes,
 )
-from node.records.entries import KEEPS_SENDERS, KIND_BATCH, Command, encode_batch
+from node.records.entries import KEEPS_SENDERS, KIND_BATCH, encode_batch
 from node.records.stream_ids import ID_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
+from node.state.handlers import queues
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned, read_header
 from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, OutcomeUnknown, Overloaded, PlaitError
 from plait.wire.header import with_max_timestamp
 from replication.machine.interface import Proposal
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise
 
 PUBLISH_WAIT_MS = 25_000
 """Default and maximum time that a publish waits under backpressure before it is rejected."""
@@ -445,8 +446,8 @@ class PublishHandler:
         if not is_routed and publish.kind == BatchKind.WHOLE and self.length.admits_oversized(*batch):
             return None  # or it would never fit
         full = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
-        if is_routed:
-            full.details["fits"] = fits
+        if is_routed and isinstance(full, Overloaded):
+            full.fits = fits
         return full
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
@@ -648,6 +649,6 @@ def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHa
     size of the evicted records is not known earlier.
     """
     by_bytes = -(-outcome.size_bytes // max(1, state.mean_record_bytes()))
-    kind = Command.DEAD_LETTER if outcome.to_dead_letter else Command.DROP
+    build = queues.dead_letter if outcome.to_dead_letter else queues.drop
     keeps = [outcome.backlog_target] if publishes.features() >= EXTENDED_OPERATIONS_FEATURE else []
-    return [kind, QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, *keeps]
+    return build(QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, *keeps)

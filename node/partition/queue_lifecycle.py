@@ -20,11 +20,11 @@ from cluster.model.topic_settings import QueueSettings, Settings, has_dead_lette
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.dispatch.consumer import Consumer
 from node.partition.context import PartitionContext
-from node.records.entries import Command
+from node.state.handlers import usage as usage_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.queue_usage import HAS_EXCLUSIVE, HAS_OTHERS, QUEUE_EXPIRED
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.partition")
 
@@ -143,7 +143,7 @@ class QueueLifecycle:
         if usage.exclusive == name if exclusive else not self.tracks_consumers or name in usage.consumers:
             return None
         self.expect(consumer)
-        return [Command.ATTACH, name, exclusive]
+        return usage_commands.attach(name, exclusive)
 
     def refusal(self, owner: str = "") -> PlaitError | None:
         """Return the error for a receive request if the queue has expired or has an exclusive consumer."""
@@ -164,7 +164,7 @@ class QueueLifecycle:
         if not self.tracks_consumers:
             return []
         return [
-            [Command.ATTACH, name, False]
+            usage_commands.attach(name, False)
             for name in filter(is_connection, attached)
             if name not in self._state.usage.consumers
         ]
@@ -250,14 +250,14 @@ class QueueLifecycle:
             return None
         self._idle_check_in_flight = True
         for name in attached():
-            return [Command.ATTACH, name, False] if is_connection(name) else [Command.TOUCH]
+            return usage_commands.attach(name, False) if is_connection(name) else usage_commands.touch()
         counted_ms = self._state.usage.counted_ms
         if self._has_dead_letter_queue and (self._drained_ms != counted_ms or self._state.outbox):
             name = f"{self._topic.name}/last-letters"
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
         ends_now = self._auto_delete and self._state.usage.consumed
-        return [Command.UNUSED, self._term_start_ms, 0 if ends_now else self._expires_ms]
+        return usage_commands.unused(self._term_start_ms, 0 if ends_now else self._expires_ms or 0)
 
     def on_idle_result(self, _: Any) -> None:
         """Allow the next `idle_command`, whether the last one was applied or failed."""
@@ -269,7 +269,7 @@ class QueueLifecycle:
             if not self._state.outbox and not await self._context.has_pending_dead_letters(self._topic):
                 self._drained_ms = counted_ms
                 break
-            await self._clock.sleep_until(self._clock.monotonic_ns() + DEAD_LETTER_POLL_MS * 1_000_000)
+            await self._clock.sleep_ms(DEAD_LETTER_POLL_MS)
         if term == self._term:
             self._idle_check_in_flight = False
             self._reschedule()
@@ -290,6 +290,6 @@ class QueueLifecycle:
                     return
                 except PlaitError as error:
                     _logger.warning("queue is not deleted yet", queue=self._topic.name, error=str(error))
-                await self._clock.sleep_until(self._clock.monotonic_ns() + DELETE_RETRY_MS * 1_000_000)
+                await self._clock.sleep_ms(DELETE_RETRY_MS)
         finally:
             self._deleting = False

@@ -13,7 +13,7 @@ from cluster.model.topic_settings import QueueSettings, Settings
 from node.delivery.discard_counts import RETENTION
 from node.delivery.record_state import DEAD_LETTER_PENDING, HELD
 from node.partition.proposal_queue import ProposalQueue
-from node.records.entries import Command
+from node.state.handlers import queues
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError
 
@@ -74,4 +74,4 @@ class QueueRetention:
                     self._purge(resume_at, before)
 
         self._is_purging = True
-        self._proposals.add([Command.PURGE, QUEUE_SUBSCRIPTION, first, before, True, RETENTION], on_step)
+        self._proposals.add(queues.purge_step(QUEUE_SUBSCRIPTION, first, before, True, RETENTION), on_step)

@@ -21,11 +21,11 @@ from node.partition.delivery_policy import DeliveryPolicy
 from node.partition.parked_receives import IDLE_RECEIVES_MAX, ParkedReceives
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.queue_lifecycle import QueueLifecycle
-from node.records.entries import Command
+from node.state.handlers import lease_expiry, leases, usage
 from node.state.machine import PartitionState
 from plait.wire.batch import positions
 from plait.wire.errors import BadRequest, PlaitError, Unavailable
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 ATTEMPTS_REMEMBERED = 1_000
 """How many retried or cancelled requests a leader remembers, in order to refuse their earlier attempts."""
@@ -248,7 +248,7 @@ class ReceiveHandler:
         request = waiting.request
         self._remove(waiting)
         if waiting.surplus:
-            self._release(request.owner, [Command.RELEASE, request.subscription, waiting.surplus])
+            self._release(request.owner, leases.release(request.subscription, waiting.surplus))
         shared = waiting.shared
         leaving = shared.window.counts[DEAD_LETTER_PENDING] + shared.evicting
         ready = max(0, shared.backlog_records(self._state.next_offset) - shared.window.leased_count - leaving)
@@ -263,14 +263,14 @@ class ReceiveHandler:
         if (waiting and waiting.consumer.reserved) or any(
             shared.leased_by(owner) for shared in self._state.shared.values()
         ):
-            self._release(owner, [Command.CONSUMER_GONE, owner, list(_UNSEEN)])
+            self._release(owner, [*lease_expiry.consumer_gone(owner), list(_UNSEEN)])
 
     def _remove(self, waiting: _Waiting) -> None:
         del self._waiting[waiting.request.owner]
         self._dispatcher.remove(waiting.consumer)
         self._dispatcher.note_poll(waiting.request.subscription)
         if self._lifecycle.tracks_consumers and not self._state.usage.consumers:
-            self._proposals.add([Command.TOUCH])
+            self._proposals.add(usage.touch())
 
     def _release(self, owner: str, command: list[Any]) -> None:
         released: Promise[Any] = Promise()

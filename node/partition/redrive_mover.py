@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from cluster.admission.rates import NS_PER_MS, TokenBucket
+from cluster.admission.rates import TokenBucket
 from cluster.catalogue.topics import Topic
 from cluster.model.dead_letter_counts import COUNTS
 from cluster.model.features import ACCOUNTING_FEATURE
@@ -17,7 +17,6 @@ from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
 from node.partition.dead_letter_routing import with_source_route
 from node.records.cache import RecordCache
-from node.records.entries import Command
 from node.state.dead_letter_outbox import (
     MOVE_RECORDS,
     DeadLetterSource,
@@ -26,6 +25,7 @@ from node.state.dead_letter_outbox import (
     pack_head,
     subscription_of,
 )
+from node.state.handlers import redrive as redrive_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
 from node.structures.ranges import Range, extend
@@ -34,7 +34,7 @@ from plait.wire.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.partitioning import partition_for_key
 from plait.wire.priority_batch import partitioning_key
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
@@ -112,7 +112,7 @@ class RedriveMover:
                 self.problem = await self._select_and_move(source, term)
                 if self.problem and self._progress == before:
                     _logger.warning("redrive waits", queue=self._origin.queue, error=self.problem)
-                    await clock.sleep_until(clock.monotonic_ns() + MOVE_RETRY_MS * NS_PER_MS)
+                    await clock.sleep_ms(MOVE_RETRY_MS)
         finally:
             self._running = False
             self.problem = ""
@@ -148,10 +148,10 @@ class RedriveMover:
         if self._origin.group in groups[:-1]:
             following = groups[groups.index(self._origin.group) + 1]
             spec = redrive.spec._replace(limit=redrive.remaining)
-            command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, spec.to_list()]
+            command = redrive_commands.redrive(QUEUE_SUBSCRIPTION, spec.to_list())
             await self._context.submit_to_leader(following, command).wait()
         if term == self._term:
-            await self._submit([Command.REDRIVE_PASSED, QUEUE_SUBSCRIPTION, redrive.number]).wait()
+            await self._submit(redrive_commands.redrive_passed(QUEUE_SUBSCRIPTION, redrive.number)).wait()
 
     async def _select(self, source: RecordCache, term: int) -> None:
         """Read the next records and commit each one's target queue and partition, which is chosen by key."""
@@ -195,8 +195,10 @@ class RedriveMover:
         if spec.rate_per_s and self._bucket is not None:
             self._bucket.take(allowed - left, self._context.clock.monotonic_ns())
         if term == self._term:
-            chosen = [[target, ranges] for target, ranges in picks.items()]
-            command = [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())]
+            chosen = list(picks.items())
+            command = redrive_commands.redrive_step(
+                QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())
+            )
             await self._submit(command).wait()
 
     async def _wait_for_tokens(self, rate_per_s: int) -> int:
@@ -284,7 +286,7 @@ class RedriveMover:
         name, part, target_group = target.rsplit("/", 2)
         if self._context.is_deleted(int(target_group)):
             if term == self._term:
-                await self._submit([Command.REDRIVE_BACK, QUEUE_SUBSCRIPTION, number, target]).wait()
+                await self._submit(redrive_commands.redrive_back(QUEUE_SUBSCRIPTION, number, target)).wait()
             return
         if part.startswith("#"):
             await self._redeliver(source, term, target, int(part[1:]), int(target_group))
@@ -306,7 +308,7 @@ class RedriveMover:
             ).wait()
         # The target has stored the batch. Record that only if the term has not changed.
         if term == self._term:
-            await self._submit([Command.REDRIVEN, QUEUE_SUBSCRIPTION, number, target, *moved]).wait()
+            await self._submit(redrive_commands.redriven(QUEUE_SUBSCRIPTION, number, target, *moved)).wait()
 
     async def _redeliver(
         self, source: RecordCache, term: int, target: str, subscription_id: int, group: int
@@ -318,12 +320,12 @@ class RedriveMover:
         offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]
         if term != self._term:
             return
-        command = [Command.REDELIVER, subscription_id, self._origin.group, step, offsets]
+        command = redrive_commands.redeliver(subscription_id, self._origin.group, step, offsets)
         command += [True] * self._context.allows_large_windows()
         refusals = await self._context.submit_to_leader(group, command).wait()
         if term == self._term:
             await self._submit(
-                [Command.REDELIVERED, QUEUE_SUBSCRIPTION, number, target, first, last, refusals]
+                redrive_commands.redelivered(QUEUE_SUBSCRIPTION, number, target, first, last, refusals)
             ).wait()
 
 

@@ -7,18 +7,18 @@ from typing import Any
 
 import structlog
 
-from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX
 from node.partition.context import PartitionContext
 from node.partition.kafka_segments import KafkaSegments
-from node.records.entries import Command
 from node.records.rewrite import shrink_entry
+from node.state.handlers import retention
+from node.state.handlers.declaration import ENTRY_RANGES_MAX
 from node.state.machine import PartitionState
 from replication.group.driver import Group
+from replication.runtime.environment import NS_PER_MS
 from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
@@ -97,7 +97,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
     """
     start_offset = _retention_point(state, topic.settings, log_time_ms, 1)
-    commands: list[list[Any]] = [[Command.TRIM, offset] for offset in trim_steps(state, start_offset)]
+    commands: list[list[Any]] = [retention.trim(offset) for offset in trim_steps(state, start_offset)]
     lost = _retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items() if commands else ():
         first = subscribed.outbox.first_offset(lost)
@@ -105,7 +105,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
             )
-            commands[0] = [Command.TRIM_DEAD_LETTERS, commands[0][1], lost]
+            commands[0] = retention.trim_dead_letters(commands[0][1], lost)
             break
     return commands
 

@@ -11,15 +11,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, keeps_unmoved
 from node.delivery.record_state import Rules
 from node.groups.controlled_shutdown import choose_successor
 from node.partition.context import PartitionContext
-from node.records.entries import Command
 from node.state.dead_letter_outbox import VIA_EXCHANGE
+from node.state.handlers import dead_letters, queues
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
@@ -69,7 +68,7 @@ class SettingsBarrier:
             ):
                 attempts[successor.node] += 1
                 group.transfer(successor.replica)  # success arrives as a role change
-            await clock.sleep_until(clock.monotonic_ns() + CATALOGUE_POLL_MS * NS_PER_MS)
+            await clock.sleep_ms(CATALOGUE_POLL_MS)
         if self._waiting is change:
             on_ready(change)
 
@@ -91,10 +90,10 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
         rules = rules._replace(max_deliveries=0)
     commands: list[list[Any]] = []
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= ATTRIBUTES_FEATURE:
-        commands.append([Command.CONFIGURE, QUEUE_SUBSCRIPTION, list(rules)])
+        commands.append(queues.configure(QUEUE_SUBSCRIPTION, list(rules)))
     target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
     if (
         commands or target != outbox.target.queue or (outbox.has_head and not target)
     ) and features >= EXTENDED_OPERATIONS_FEATURE:
-        commands.append([Command.SET_DEAD_LETTER_TARGET, target, version, *([True] if keeps else ())])
+        commands.append(dead_letters.set_target(target, version, *([True] if keeps else ())))
     return commands

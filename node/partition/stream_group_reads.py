@@ -18,13 +18,13 @@ from cluster.model.features import PARITY_FEATURE
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.stream_reader import StreamReader
-from node.records.entries import Command
 from node.records.stream_ids import ID_MAX, StreamEntry
+from node.state.handlers import stream_groups
 from node.state.handlers.stream_groups import Operation, Status, claimable
 from node.state.machine import PartitionState
 from node.state.stream_groups import LIMITS, StreamGroup
 from plait.wire.errors import LimitReached
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 _LIMITS = {
     Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
@@ -98,7 +98,7 @@ class StreamGroupReads:
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
         context = self._context
         has_room = context.features() >= PARITY_FEATURE and context.pressure.memory_percent < 100
-        message = Submit([Command.STREAM_GROUP, request, operation, name, arguments, *[list(LIMITS)] * has_room])
+        message = Submit(stream_groups.apply(request, operation, name, arguments, *[list(LIMITS)] * has_room))
         message.promise.then(self._note_limit)
         self._post(message)
         return message.promise

@@ -5,8 +5,8 @@ from __future__ import annotations
 import trio
 
 from node.partition.stream_reader import StreamReader
-from node.records.entries import Command
 from node.records.stream_ids import ID_MAX, Trim
+from node.state.handlers import stream_references
 from node.state.handlers.stream_references import References, TrimPosition, plan_trim
 from node.state.machine import PartitionState
 
@@ -26,7 +26,7 @@ async def trim_with_references(state: PartitionState, reader: StreamReader, trim
         rest = trim._replace(limit=trim.limit and trim.limit - removed)
         step = plan_trim(state, rest, position, end)
         if step.ranges:
-            command = [Command.STREAM_TRIM_REFERENCES, list(rest), list(position), end, read_id]
+            command = stream_references.trim(list(rest), list(position), end, read_id)
             count, position = await reader.submit(command)
             removed += count
         else:

@@ -21,21 +21,21 @@ from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letter_mover import DeadLetterMover
-from node.partition.fetch import Locate, Located
+from node.partition.fetch import Locate
 from node.partition.filter_scan import FilterScanner
 from node.partition.mailbox import Submit
 from node.partition.publish import Published
 from node.records.cache import RecordCache
-from node.records.entries import Command
 from node.records.filtering import matcher_of
 from node.state.dead_letter_outbox import DeadLetterSource
+from node.state.handlers import leases, queues, subscriptions
 from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import read_header
 from plait.wire.errors import NotFound, NotLeader
 from plait.wire.filters import Filter
 from replication.machine.interface import Range
-from replication.runtime.actor import Promise, rejected, resolved
+from replication.runtime.promise import Promise, rejected, resolved
 from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
@@ -125,7 +125,7 @@ class SubscriptionSync:
             and (found.outbox.target.version < version or (found.outbox and not found.outbox.target.queue))
         ):
             changed = _rules_of(subscription), subscription.settings.dead_letter or "", version
-            submitted = self._submit([Command.CONFIGURE_SUBSCRIPTION, subscription.name, number, *changed])
+            submitted = self._submit(subscriptions.configure(subscription.name, number, *changed))
             submitted.then(partial(self._configure, subscription, promise))
         else:
             self._start_tasks(subscription)
@@ -141,34 +141,25 @@ class SubscriptionSync:
         if promise is None and self._is_deleted(subscription):
             promise = rejected(NotFound(f"subscription {subscription.name} was deleted; nothing was done"))
         if promise is None:
-            command = [
-                Command.CREATE_SUBSCRIPTION,
-                subscription.name,
-                number,
-                0,
-                _rules_of(subscription),
-                subscription.settings.filter is not None,
-            ]
-            promise = self._in_flight[number] = self._submit_with_offset(command, *self._start_of(subscription))
+            rules, has_filter = _rules_of(subscription), subscription.settings.filter is not None
+            promise = self._in_flight[number] = self._locate(*self._start_of(subscription)).and_then(
+                lambda offset: self._submit(
+                    subscriptions.create(subscription.name, number, offset, rules, has_filter)
+                )
+            )
             promise.then(partial(self._on_subscribed, subscription))
         return promise
 
     def seek(self, name: str, subscription_id: int, start: str | int, start_ms: int | None) -> Promise[int]:
         """Seek to an offset or timestamp. Resolves with the new offset, or rejects with NotFound."""
-        promise: Promise[int] = Promise()
 
-        def on_result(done: Promise[Any]) -> None:
-            if done.error is not None:
-                promise.reject(done.error)
-            elif done.value is None:
-                promise.reject(NotFound(f"subscription {name!r} does not exist; nothing was changed"))
-            else:
-                promise.resolve(done.value)
+        def check(offset: int | None) -> int:
+            if offset is None:
+                raise NotFound(f"subscription {name!r} does not exist; nothing was changed")
+            return offset
 
-        self._submit_with_offset([Command.SEEK, name, subscription_id, 0], _offset_of(start), start_ms).then(
-            on_result
-        )
-        return promise
+        located = self._locate(_offset_of(start), start_ms)
+        return located.and_then(lambda at: self._submit(subscriptions.seek(name, subscription_id, at))).map(check)
 
     def poll(self) -> None:
         """Clean up deleted subscriptions, and start any filter scans and dead-letter moves that have work."""
@@ -204,27 +195,13 @@ class SubscriptionSync:
             return 0, None  # the partition was added after the subscription
         return _offset_of(subscription.settings.start), subscription.settings.start_ms
 
-    def _submit_with_offset(self, command: list[Any], offset: int, start_ms: int | None) -> Promise[Any]:
-        """Submit a command with `command[3]` set to `offset`, or to the offset at `start_ms` if that is given.
-
-        The state machine clamps the offset to the log's range.
-        """
+    def _locate(self, offset: int, start_ms: int | None) -> Promise[int]:
+        """Return `offset`, or the offset at `start_ms` if given. The state machine clamps it to the log."""
         if start_ms is None:
-            command[3] = offset
-            return self._submit(command)
-        promise: Promise[Any] = Promise()
-
-        def located(done: Promise[Located]) -> None:
-            if done.error is not None:
-                promise.reject(done.error)
-            else:
-                command[3] = done.result().offset
-                self._submit(command).then(promise.complete_from)
-
+            return resolved(offset)
         locate = Locate(start_ms)
         self._post(locate)
-        locate.promise.then(located)
-        return promise
+        return locate.promise.map(lambda located: located.offset)
 
     def _on_subscribed(self, subscription: Subscription, done: Promise[bool]) -> None:
         self._in_flight.pop(subscription.subscription_id, None)
@@ -235,8 +212,8 @@ class SubscriptionSync:
 
     def _delete(self, name: str, subscription_id: int) -> None:
         """Delete a subscription, first logging the catalogue version so that a stale leader cannot recreate it."""
-        self._submit([Command.SETTINGS_BARRIER, self._context.catalogue_version()])
-        self._submit([Command.DELETE_SUBSCRIPTION, name, subscription_id])
+        self._submit(queues.settings_barrier(self._context.catalogue_version()))
+        self._submit(subscriptions.delete(name, subscription_id))
 
     def _is_deleted(self, subscription: Subscription) -> bool:
         """Return whether the local catalogue shows that the subscription has been deleted."""
@@ -262,7 +239,7 @@ class SubscriptionSync:
                 context.tasks,
                 context.clock,
                 lambda: state.last_stable_offset,
-                lambda found: self._submit([Command.FILTER, subscription.name, number, *found]),
+                lambda found: self._submit(subscriptions.apply_filter(subscription.name, number, *found)),
                 lambda offset: state.compaction.next_kept(offset),
                 context.allows_large_windows,
             )
@@ -292,11 +269,11 @@ class SubscriptionSync:
     def _on_dead_lettered(self, name: str, number: int, moved: Range, epoch: int) -> Promise[None]:
         self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
         optional = [epoch] if self._context.features() >= ACCOUNTING_FEATURE else []
-        return self._submit([Command.TOPIC_DEAD_LETTERED, name, number, *moved, *optional])
+        return self._submit(subscriptions.dead_lettered(name, number, *moved, *optional))
 
     def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
-        command = Command.DROP_UNDECODABLE if self._context.features() >= ACCOUNTING_FEATURE else Command.ACK
-        self._submit([command, name, [list(item)]])  # if this fails, the lease expires and the drop is retried
+        build = leases.drop_undecodable if self._context.features() >= ACCOUNTING_FEATURE else leases.ack
+        self._submit(build(name, [item]))  # if this fails, the lease expires and the drop is retried
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

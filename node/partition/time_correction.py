@@ -17,6 +17,7 @@ from node.partition.clock import LogClock
 from node.partition.context import PartitionContext
 from node.partition.publish import PublishHandler
 from node.records.entries import KIND_COMMANDS, Command, encode_commands
+from node.state.handlers import time_shift
 from node.state.machine import PartitionState
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
@@ -43,11 +44,11 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
     if not status.is_agreed or replica.publishes.is_importing:
         return 0
     if status.must_rewind(log_time_ms, wall_ms):
-        return _propose(replica, context, log_time_ms, [Command.REWIND_TIME, wall_ms])
+        return _propose(replica, context, log_time_ms, time_shift.rewind(wall_ms))
     if state.rewound is not None:  # a wrong undo only delays deadlines, and a missing one deletes records
         least_ms = -state.rewound.by_ms - STEP_MS
         if status.jump_ms > least_ms and wall_ms - state.log_time_ms > least_ms:
-            return _propose(replica, context, 0, [Command.UNDO_REWIND])
+            return _propose(replica, context, 0, time_shift.undo_rewind())
     if wall_ms > log_time_ms + STEP_MS and now_ns >= status.grace_until_ns:
         replica.log_clock.reset()
     return 0
@@ -62,7 +63,7 @@ def _propose(replica: LeadingReplica, context: PartitionContext, log_time_ms: in
         index = replica.group.propose(
             [Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload)], publishes.term
         )
-        _logger.debug("log time is corrected", partition=replica.name, command=command[0].name)
+        _logger.debug("log time is corrected", partition=replica.name, command=Command(command[0]).name)
         replica.role_changed(RoleChange(publishes.term, Role.LEADER, ready=False))
         return index
     return 0

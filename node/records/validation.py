@@ -32,8 +32,8 @@ from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY, TIMESTAMP_MS_MAX
 from plait.wire.compression import zstd_window_bytes
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from plait.wire.header import with_max_timestamp
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 

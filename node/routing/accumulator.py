@@ -22,7 +22,6 @@ from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Published
 from node.routing.drop_counter import DropCounter
 from node.routing.publish_forwarder import (
-    NS_PER_MS,
     FlowControl,
     PendingPublish,
     PublishForwarder,
@@ -33,7 +32,9 @@ from node.routing.publish_forwarder import (
 from node.routing.rpc_client import RpcClient
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.errors import BadRequest, BatchInvalid, NotFound, Overloaded, PlaitError
-from replication.runtime.actor import Actor, Promise
+from replication.runtime.actor import Actor
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
 
 BATCH_RECORDS = 1_000
 BATCH_BYTES = 2 << 20
@@ -204,7 +205,7 @@ class Accumulator(Actor):
         if not isinstance(error, PlaitError) or not can_resend(error):
             _reject(copies, error)
             return 0
-        reason = error.details.get("reason")
+        reason = error.reason
         if reason == "backlog" and self._dead_letters_rejected and not was_rejected:
             while self._parts and all(_fits_no_better(copies[0], copy) for copy in self._parts[-1]):
                 copies += self._parts.pop()
@@ -275,7 +276,7 @@ def too_many_waiting_error(place: str) -> Overloaded:
 
 def is_buffer_full(error: PlaitError) -> bool:
     """Return whether this node holds too many messages. A leader's admission gives the same `reason`."""
-    return "buffer_bytes" in error.details
+    return isinstance(error, Overloaded) and error.buffer_bytes is not None
 
 
 def _reject(copies: list[Copy], error: Exception) -> None:
@@ -295,7 +296,7 @@ def _fits_no_better(refused: Copy, copy: Copy) -> bool:
 def _part_may_fit(error: Exception, probed: bool) -> bool:
     """Return whether a batch was certainly not stored, for a reason that may not apply to all its records."""
     if isinstance(error, Overloaded):
-        return probed or error.details.get("reason") in ("backlog", "specials")
+        return probed or error.reason in ("backlog", "specials")
     return isinstance(error, BadRequest | BatchInvalid)
 
 

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise
 
 PENDING_MAX = 100_000
 """Maximum disconnected consumers waiting to have their leases released. Further leases are left to time out."""

@@ -33,14 +33,13 @@ from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, NotLeader, PlaitError, Unavailable, from_wire
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, rejected, resolved
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.promise import Promise, rejected, resolved
 
 REATTACH_MS = 20_000
 """How long a consumer searches for a new leader before its client gets an error."""
 RETRY_MS = 100
 """Pause before a request that must be applied is sent again."""
-NS_PER_MS = 1_000_000
 
 _Delivery = tuple[list[list[Any]], memoryview]
 
@@ -167,7 +166,7 @@ class ConsumerProxy:
         clock = self._router.clock
 
         async def wait() -> None:
-            await clock.sleep_until(clock.monotonic_ns() + delay_ms * NS_PER_MS)
+            await clock.sleep_ms(delay_ms)
             call()
 
         if not self._router.stopped:
@@ -205,7 +204,7 @@ class ConsumerProxy:
         while not self.closed:
             step = search.next(*self._router.candidates(self.group))
             if isinstance(step, Backoff):
-                await clock.sleep_until(clock.monotonic_ns() + step.backoff_ms * NS_PER_MS)
+                await clock.sleep_ms(step.backoff_ms)
                 if self._router.is_deleted(self.group):
                     raise NotFound("the queue was deleted; no more messages will be delivered")
                 if clock.monotonic_ns() >= deadline_ns:
@@ -422,7 +421,7 @@ class ConsumerRouter:
                 done.resolve(None)
 
         async def retry() -> None:
-            await self.clock.sleep_until(self.clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
+            await self.clock.sleep_ms(RETRY_MS)
             self._rpc.call(group, request).then(on_result)
 
         self._rpc.call(group, request).then(on_result)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from node.records.entries import Command
-from node.routing.publish_forwarder import NS_PER_MS, PublishForwarder
+from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import IdempotentCommandRpc
-from replication.runtime.actor import Actor, Promise
+from node.state.handlers import queues
+from replication.runtime.actor import Actor
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
 
 RETRY_MS = 250
 
@@ -31,7 +33,7 @@ class DropCounter(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         if not (self._rpc.stopped or self._forwarder.is_deleted(self._group)):
-            request = IdempotentCommandRpc([Command.COUNT_DISCARDS, self._forwarder.incarnation, self._total])
+            request = IdempotentCommandRpc(queues.count_discards(self._forwarder.incarnation, self._total))
             self._rpc.call(self._group, request).then(partial(self._on_result, self._total))
 
     def _on_result(self, total: int, sent: Promise[Any]) -> None:

@@ -18,7 +18,6 @@ from cluster.admission.limits import IN_FLIGHT_BYTES
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.partition.publish import PUBLISH_WAIT_MS, Published
 from node.routing.publish_forwarder import (
-    NS_PER_MS,
     FlowControl,
     PendingPublish,
     PublishForwarder,
@@ -28,8 +27,9 @@ from node.routing.publish_forwarder import (
 from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import Closed, NotLeader, Overloaded, PlaitError
-from replication.runtime.actor import Actor, Promise
-from replication.runtime.environment import Buffer
+from replication.runtime.actor import Actor
+from replication.runtime.environment import NS_PER_MS, Buffer
+from replication.runtime.promise import Promise
 
 
 @dataclass(slots=True, eq=False)

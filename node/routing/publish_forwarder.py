@@ -27,8 +27,9 @@ from plait.wire.batch import BatchHeader
 from plait.wire.errors import Closed, NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, StorageDamaged
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
-from replication.runtime.actor import Actor, Host, Promise
-from replication.runtime.environment import Buffer
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS, Buffer
+from replication.runtime.promise import Promise
 
 PUBLISH_TIMEOUT_MS = PUBLISH_WAIT_MS + SEARCH_MS
 """How long a forwarded publish may wait for a response before its outcome counts as unknown."""
@@ -53,7 +54,6 @@ STALL_MS_MAX = SENDER_IDLE_MS_MAX // 2
 RESEND_MS_MIN = 10
 RESEND_MS_MAX = 1_000
 """Bounds of the delay before this node resends a refused publish."""
-NS_PER_MS = 1_000_000
 
 
 class FlowControl(NamedTuple):

@@ -21,8 +21,9 @@ from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Actor, Host, Promise, rejected, resolved
+from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise, rejected, resolved
 
 CHANNEL = "consumers"
 """Peer channel for requests from the consumer's node to the leader."""

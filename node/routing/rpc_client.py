@@ -11,6 +11,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from cluster.catalogue.machine import Catalogue
+from cluster.model.features import feature_error
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
 from node.groups.leader_cache import LeaderCache
 from node.partition.fetch import Fetched
@@ -20,13 +22,12 @@ from node.rpc.partition import FetchRpc
 from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 RPC_TIMEOUT_MS = 5_000
 """Timeout of one RPC attempt, in addition to the request's long-poll time."""
-NS_PER_MS = 1_000_000
 
 
 class RetryingPromise(Promise[T]):
@@ -61,9 +62,9 @@ class RetryingPromise(Promise[T]):
 def is_transient(error: Exception | None) -> bool:
     """Return whether a request that failed with `error` may succeed on another node or a little later."""
     if isinstance(error, Overloaded):
-        return error.details.get("reason") == "asks"  # the peer link is full, not the partition
+        return error.reason == "asks"  # the peer link is full, not the partition
     if isinstance(error, OutcomeUnknown):
-        return not error.details.get("forgotten")
+        return not error.forgotten
     return isinstance(error, NotLeader | Unavailable)
 
 
@@ -75,7 +76,7 @@ class RpcClient:
         leaders: LeaderCache,
         replicas: LocalReplicas,
         leads: Callable[[int], bool],
-        is_deleted: Callable[[int], bool],
+        catalogue: Catalogue,
         peers: Peers,
         tasks: Tasks,
         clock: Clock,
@@ -83,7 +84,7 @@ class RpcClient:
         self.leaders = leaders
         self._replicas = replicas
         self._leads = leads
-        self._is_deleted = is_deleted
+        self._catalogue = catalogue
         self._peers = peers
         self._tasks = tasks
         self._clock = clock
@@ -99,6 +100,8 @@ class RpcClient:
         The promise fails with the request's own error, with NotLeader or Unavailable if no leader is found in
         time, or with OutcomeUnknown if the response is lost.
         """
+        if self._catalogue.features < request.SINCE:
+            return rejected(feature_error(request.SINCE))
         promise: RetryingPromise[T] = RetryingPromise(partial(self._start_search, group, request))
         self._call_leader(group, request, promise)
         return promise
@@ -125,8 +128,8 @@ class RpcClient:
             promise.reject(no_leader_error(group))
             return
         timeout_ms = RPC_TIMEOUT_MS + request.wait_ms
-        head = [request.KIND, group, *request.fields()]
-        pending = self._peers.call(node, CHANNEL, head, request.payload(), timeout_ms)
+        fields, payload = request.encode_request()
+        pending = self._peers.call(node, CHANNEL, [request.KIND, group, *fields], payload, timeout_ms)
         pending.then(partial(self._on_response, node, group, request, promise))
         promise.when_abandoned(pending.abandon)
 
@@ -156,8 +159,8 @@ class RpcClient:
         while not promise.abandoned:
             step = search.next(self._known_leader(group), self._candidates(group))
             if isinstance(step, Backoff):
-                await clock.sleep_until(clock.monotonic_ns() + step.backoff_ms * NS_PER_MS)
-                if self._is_deleted(group):
+                await clock.sleep_ms(step.backoff_ms)
+                if self._catalogue.group_is_deleted(group):
                     promise.reject(NotFound("the topic or queue was deleted; nothing was done"))
                     return
                 if clock.monotonic_ns() >= deadline_ns:

@@ -22,7 +22,7 @@ from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, rejected, resolved
+from replication.runtime.promise import Promise, rejected, resolved
 
 CHANNEL = "partition"
 """Peer channel for forwarded requests."""

@@ -22,12 +22,13 @@ from node.routing.accumulator import (
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
 )
-from node.routing.publish_forwarder import NS_PER_MS, retry_delay_ns
+from node.routing.publish_forwarder import retry_delay_ns
 from node.routing.rpc_client import RpcClient
 from node.rpc.streams import AppendRpc
 from plait.wire.errors import Overloaded
-from replication.runtime.actor import Actor, Host, Promise
-from replication.runtime.environment import Tasks
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS, Tasks
+from replication.runtime.promise import Promise
 
 _Waiting = tuple[Append, int, Promise[int]]
 """An append with its size in bytes."""

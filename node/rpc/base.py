@@ -1,28 +1,28 @@
-"""Base types for RPCs to the leader of a partition or coordinator.
+"""Declares RPCs to the leader of a partition or coordinator.
 
-An RPC class defines its wire encoding and its handler. The same handler runs for local and remote callers; only
-remote calls are encoded.
+An RPC is a class under `@rpc`, whose base says where it runs. The same handler runs for local and remote callers;
+only remote calls are encoded.
 """
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Sequence
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast, dataclass_transform, get_args
 
-from msgspec import msgpack
-
+from cluster.model.features import FIRST_FEATURE
 from node.coordinator.group_coordinator import Coordinator
-from node.groups.command_replica import linearizable_read as linearizable_read
 from node.partition.actor import Partition
+from node.partition.mailbox import Submit
+from node.rpc.encodings import MESSAGE_PACK, Encoding
 from node.strings.replica import StringReplica
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
-from plait.wire.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
-from replication.runtime.actor import MailboxFull, Promise
-from replication.runtime.environment import Buffer
+from replication.runtime.actor import MailboxFull
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
+Declared = TypeVar("Declared", bound="type[Rpc[Any]]")
 MAILBOX_RETRY_MS = 100
 """Retry delay suggested to the client when a partition's mailbox is full."""
 
@@ -44,84 +44,115 @@ class LocalReplicas(Protocol):
         """Return this node's replica of the strings, if it has one and `group` is theirs."""
 
 
-class Rpc(Protocol[T]):
-    """A request to a Raft group's leader, with a result of type T."""
+class Rpc(Generic[T]):
+    """A request to a Raft group's leader, with a result of type T. `rpc` sets the class variables.
 
+    An RPC with an irregular layout overrides the methods that encode and decode it.
+    """
+
+    __slots__ = ()
     KIND: ClassVar[int]
-    IDEMPOTENT: ClassVar[bool]
-    """Whether the RPC is safe to retry after a lost response."""
+    SINCE: ClassVar[int]
     READ_ONLY: ClassVar[bool]
-    """Whether the RPC changes no replicated state, so a lost response leaves no unknown outcome."""
+    IDEMPOTENT: ClassVar[bool]
+    ENCODING: ClassVar[Encoding]
+    RESULT: ClassVar[Any]
+    WAIT_MS: ClassVar[int]
 
     @property
     def wait_ms(self) -> int:
-        """Long-poll time, which is added to the RPC timeout."""
+        """How long the handler may wait, which is added to the RPC timeout. A long poll has `max_wait_ms`."""
+        return getattr(self, "max_wait_ms", self.WAIT_MS)
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""
+        raise NotImplementedError
 
-    def fields(self) -> list[Any]:
-        """Return the request fields that go into the frame header."""
-
-    def payload(self) -> Sequence[Buffer]:
-        """Return the request data that is too large for the frame header."""
-
-    @classmethod
-    def decode_request(cls, fields: list[Any], payload: memoryview) -> Rpc[T]:
-        """Decode a request received from another node."""
-
-    @staticmethod
-    def encode_response(result: T) -> Response:
-        """Encode a result as header fields and payload."""
-
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> T:
-        """Decode a response received from another node."""
-
-
-class BaseRpc:
-    """Default RPC encoding: the dataclass fields in order as the header, and the result as a CBOR payload."""
-
-    IDEMPOTENT: ClassVar[bool] = True
-    READ_ONLY: ClassVar[bool] = False
-
-    @property
-    def wait_ms(self) -> int:
-        return 0
-
-    def fields(self) -> list[Any]:
-        return [getattr(self, each.name) for each in dataclasses.fields(self)]  # type: ignore[arg-type]  # all are dataclasses
-
-    def payload(self) -> Sequence[Buffer]:
-        return ()
+    def encode_request(self) -> Response:
+        return self.ENCODING.encode_request(self)
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        return cls(*fields)
+        request: Self = cls.ENCODING.decode_request(cls, fields, payload)
+        return request
 
-    @staticmethod
-    def encode_response(result: Any) -> Response:
-        return [], [encode_plain(list(result) if isinstance(result, tuple) else result)]
+    @classmethod
+    def encode_response(cls, result: T) -> Response:
+        return cls.ENCODING.encode_result(result)
 
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> Any:
-        return decode_plain(bytes(payload))
-
-
-class VoidRpc(BaseRpc):
-    """Base class for RPCs with an empty response."""
-
-    @staticmethod
-    def encode_response(result: None) -> Response:
-        return [], ()
-
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> None:
-        return None
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
+        result: T = cls.ENCODING.decode_result(cls.RESULT, fields, payload)
+        return result
 
 
-class CoordinatorRpc(BaseRpc, Generic[T]):
-    """Base class for RPCs handled by a coordinator partition."""
+DECLARED: dict[int, type[Rpc[Any]]] = {}
+"""Filled when registry.py imports the RPCs."""
+
+
+@dataclass_transform(frozen_default=True)
+def rpc(
+    kind: int,
+    encoding: Encoding = MESSAGE_PACK,
+    *,
+    since: int = FIRST_FEATURE,
+    read_only: bool = False,
+    idempotent: bool = True,
+    wait_ms: int = 0,
+) -> Callable[[Declared], Declared]:
+    """Make an RPC class a frozen dataclass, and register it under the wire number `kind`. Never reuse a number.
+
+    It is refused below the feature level `since`. A lost response leaves no unknown outcome if it is `read_only`,
+    and is retried if it is `idempotent`.
+    """
+
+    def register(declared: Declared) -> Declared:
+        assert kind not in DECLARED, f"RPC number {kind} is taken"
+        cls: Any = dataclass(frozen=True, slots=True)(declared)
+        cls.KIND, cls.ENCODING, cls.SINCE, cls.WAIT_MS = kind, encoding, since, wait_ms
+        cls.READ_ONLY, cls.IDEMPOTENT, cls.RESULT = read_only, idempotent, get_args(cls.__orig_bases__[0])[0]
+        DECLARED[kind] = cls
+        return cast(Declared, cls)
+
+    return register
+
+
+class MailboxRpc(Rpc[T]):
+    """An RPC that posts a message to the partition's actor."""
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
+        post(replicas, group, self.message(promise), promise)
+
+    def message(self, promise: Promise[T]) -> object:
+        raise NotImplementedError
+
+
+class PartitionRpc(Rpc[T]):
+    """An RPC that calls the partition directly."""
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
+        partition = replicas.partition_of(group)
+        if partition is None:
+            promise.reject(no_replica_error(group))
+        else:
+            self.serve(partition, promise)
+
+    def serve(self, partition: Partition, promise: Promise[T]) -> None:
+        raise NotImplementedError
+
+
+class PartitionRead(PartitionRpc[T]):
+    """An RPC that reads a partition's state, once ReadIndex has confirmed that it is current."""
+
+    def serve(self, partition: Partition, promise: Promise[T]) -> None:
+        partition.read_index().map(lambda _: self.read(partition)).then(promise.complete_from)
+
+    def read(self, partition: Partition) -> T:
+        raise NotImplementedError
+
+
+class CoordinatorRpc(Rpc[T]):
+    """An RPC that a coordinator handles."""
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         coordinator = replicas.coordinator(group)
@@ -139,36 +170,15 @@ class CoordinatorRpc(BaseRpc, Generic[T]):
     def execute(self, coordinator: Coordinator) -> Promise[T]:
         raise NotImplementedError
 
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> T:
-        result: T = decode_plain(bytes(payload))
-        return result
 
+class CoordinatorRead(CoordinatorRpc[T]):
+    """An RPC that reads a coordinator's state, once ReadIndex has confirmed that it is current."""
 
-class TypedRpc(CoordinatorRpc[T]):
-    """Base class for RPCs that send the request and the response as MessagePack payloads."""
+    def execute(self, coordinator: Coordinator) -> Promise[T]:
+        return coordinator.replica.when_current(lambda: self.read(coordinator))
 
-    RESULT: ClassVar[Any] = None
-    """The type of the response."""
-
-    def fields(self) -> list[Any]:
-        return []
-
-    def payload(self) -> Sequence[Buffer]:
-        return [msgpack.encode(self)]
-
-    @classmethod
-    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        return msgpack.decode(payload, type=cls)
-
-    @staticmethod
-    def encode_response(result: Any) -> Response:
-        return [], [msgpack.encode(result)]
-
-    @classmethod
-    def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
-        result: T = msgpack.decode(payload, type=cls.RESULT)
-        return result
+    def read(self, coordinator: Coordinator) -> T:
+        raise NotImplementedError
 
 
 def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
@@ -187,7 +197,18 @@ def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T],
     partition = replicas.partition_of(group)
     if partition is None:
         promise.reject(no_replica_error(group))
-        return
+    else:
+        post_to(partition, message, promise, always=always)
+
+
+def submit(partition: Partition, command: list[Any]) -> Promise[Any]:
+    """Propose a command through the partition's mailbox."""
+    message = Submit(command)
+    post_to(partition, message, message.promise)
+    return message.promise
+
+
+def post_to(partition: Partition, message: Any, promise: Promise[T], *, always: bool = False) -> None:
     try:
         partition.post(message, always=always)
     except MailboxFull as error:
@@ -195,7 +216,7 @@ def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T],
             Overloaded(f"{error}; nothing was done; try again", reason="mailbox", retry_after_ms=MAILBOX_RETRY_MS)
         )
     if partition.stopped:
-        promise.reject(partition.failure or no_replica_error(group))
+        promise.reject(partition.failure or no_replica_error(partition.group.group))
 
 
 def no_replica_error(group: int) -> NotLeader:

@@ -1,9 +1,8 @@
-"""Coordinator RPCs for Kafka clients' offsets and for Kafka's consumer protocol. They need feature level 6."""
+"""Coordinator RPCs for Kafka clients' offsets and for Kafka's consumer protocol."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
@@ -20,16 +19,18 @@ from node.coordinator.group_offsets import (
     encode_group_offsets,
     fetch_group_offsets,
 )
-from node.rpc.base import TypedRpc, linearizable_read
-from replication.runtime.actor import Promise
+from node.rpc.base import (
+    CoordinatorRead,
+    CoordinatorRpc,
+    rpc,
+)
+from replication.runtime.promise import Promise, resolved
 
 
-@dataclass(frozen=True, slots=True)
-class CommitGroupOffsetsRpc(TypedRpc[None]):
+@rpc(165, since=6, idempotent=False)
+class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
     """Not idempotent: a retry could overwrite a later commit."""
 
-    KIND: ClassVar[int] = 165
-    IDEMPOTENT: ClassVar[bool] = False
     group: str
     member: str
     generation: int
@@ -47,54 +48,35 @@ class CommitGroupOffsetsRpc(TypedRpc[None]):
         return coordinator.replica.submit(encode_group_offsets(command))
 
 
-@dataclass(frozen=True, slots=True)
-class FetchGroupOffsetsRpc(TypedRpc[FetchedOffsets]):
-    KIND: ClassVar[int] = 166
-    RESULT: ClassVar[Any] = FetchedOffsets
-    READ_ONLY: ClassVar[bool] = True
+@rpc(166, since=6, read_only=True)
+class FetchGroupOffsetsRpc(CoordinatorRead[FetchedOffsets]):
     group: str
     topic_ids: list[int] | None
 
-    def execute(self, coordinator: Coordinator) -> Promise[FetchedOffsets]:
-        return linearizable_read(
-            coordinator.replica.read_index(),
-            lambda: fetch_group_offsets(coordinator.state, self.group, self.topic_ids),
-        )
+    def read(self, coordinator: Coordinator) -> FetchedOffsets:
+        return fetch_group_offsets(coordinator.state, self.group, self.topic_ids)
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteGroupOffsetsRpc(TypedRpc[list[int]]):
-    KIND: ClassVar[int] = 167
-    RESULT: ClassVar[Any] = list[int]
-    IDEMPOTENT: ClassVar[bool] = False
+@rpc(167, since=6, idempotent=False)
+class DeleteGroupOffsetsRpc(CoordinatorRpc[list[int]]):
     command: DeleteGroupOffsets
 
     def execute(self, coordinator: Coordinator) -> Promise[list[int]]:
         return coordinator.replica.submit(encode_group_offsets(self.command))
 
 
-@dataclass(frozen=True, slots=True)
-class ConsumerHeartbeatRpc(TypedRpc[MemberStatus]):
-    KIND: ClassVar[int] = 168
-    RESULT: ClassVar[Any] = MemberStatus
+@rpc(168, since=6)
+class ConsumerHeartbeatRpc(CoordinatorRpc[MemberStatus]):
     heartbeat: Heartbeat
 
     def execute(self, coordinator: Coordinator) -> Promise[MemberStatus]:
         heartbeat = replace(self.heartbeat, log_time_ms=coordinator.wall_ms())
-        promise: Promise[MemberStatus] = Promise()
-
-        def replicate_change(read: Promise[MemberStatus | None]) -> None:
-            if read.error is not None:
-                promise.reject(read.error)
-            elif (status := read.result()) is not None:
-                promise.resolve(status)
-            else:
-                coordinator.replica.submit(encode_heartbeat(heartbeat)).then(promise.complete_from)
-
+        replica = coordinator.replica
+        unchanged = replica.when_current(lambda: status_if_unchanged(coordinator.state.groups, heartbeat))
+        promise = unchanged.and_then(
+            lambda status: replica.submit(encode_heartbeat(heartbeat)) if status is None else resolved(status)
+        )
         promise.then(lambda _: coordinator.renew_session(heartbeat.group, heartbeat.member))
-        linearizable_read(
-            coordinator.replica.read_index(), lambda: status_if_unchanged(coordinator.state.groups, heartbeat)
-        ).then(replicate_change)
         return promise
 
 
@@ -117,21 +99,15 @@ class GroupDescription:
     members: list[MemberDescription]
 
 
-@dataclass(frozen=True, slots=True)
-class DescribeConsumerGroupRpc(TypedRpc[GroupDescription | None]):
+@rpc(169, since=6, read_only=True)
+class DescribeConsumerGroupRpc(CoordinatorRead[GroupDescription | None]):
     """Describe a broker-assigned group. The result is None if it has no members."""
 
-    KIND: ClassVar[int] = 169
-    RESULT: ClassVar[Any] = GroupDescription | None
-    READ_ONLY: ClassVar[bool] = True
     group: str
 
-    def execute(self, coordinator: Coordinator) -> Promise[GroupDescription | None]:
-        def read() -> GroupDescription | None:
-            group = coordinator.state.groups.group(self.group)
-            return _describe(group) if group is not None else None
-
-        return linearizable_read(coordinator.replica.read_index(), read)
+    def read(self, coordinator: Coordinator) -> GroupDescription | None:
+        group = coordinator.state.groups.group(self.group)
+        return _describe(group) if group is not None else None
 
 
 def _describe(group: Group) -> GroupDescription:
@@ -145,12 +121,3 @@ def _describe(group: Group) -> GroupDescription:
         for name, each in sorted(group.members.items())
     ]
     return GroupDescription(group.state, group.assignor, members)
-
-
-RPCS = (
-    CommitGroupOffsetsRpc,
-    FetchGroupOffsetsRpc,
-    DeleteGroupOffsetsRpc,
-    ConsumerHeartbeatRpc,
-    DescribeConsumerGroupRpc,
-)

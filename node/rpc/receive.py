@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any
 
 from node.delivery.history import ACKED, DISCARDED, REQUEUED
 from node.delivery.record_state import REJECTED
@@ -13,12 +12,18 @@ from node.dispatch.consumer import LeasedRun
 from node.partition.mailbox import Submit
 from node.partition.receive import CancelReceive, LeaseTimes, Receive, ReceiveResult
 from node.records.entries import Command
-from node.rpc.base import BaseRpc, LocalReplicas, VoidRpc, post
+from node.rpc.base import (
+    LocalReplicas,
+    MailboxRpc,
+    post,
+    rpc,
+)
+from node.rpc.encodings import HEADER, HEADER_NO_RESULT
 from node.rpc.partition import SettleLeasesRpc
 from node.structures.ranges import normalize, subtract
 from plait.wire.batch import RecordRun
 from replication.peers.channels import Response
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 _EVENTS = {
     Command.ACK: (ACKED,),
@@ -29,11 +34,10 @@ _EVENTS = {
 """The history events that each settle command leaves."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiveRpc(BaseRpc):
+@rpc(110, HEADER, since=6)
+class ReceiveRpc(MailboxRpc[ReceiveResult]):
     """Lease records to an anonymous owner; see `Receive`."""
 
-    KIND: ClassVar[int] = 110
     subscription: str
     owner: str
     attempt: int
@@ -48,21 +52,20 @@ class ReceiveRpc(BaseRpc):
     def wait_ms(self) -> int:
         return self.wait_left_ms()
 
-    def fields(self) -> list[Any]:
-        return [*BaseRpc.fields(self)[:-1], self.wait_ms]
+    def encode_request(self) -> Response:
+        return [*HEADER.encode_request(self)[0][:-1], self.wait_ms], ()
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> ReceiveRpc:
         subscription, owner, attempt, max_records, max_bytes, lease_ms, whole_groups, wait_ms = fields
         return cls(subscription, owner, attempt, max_records, max_bytes, lease_ms, whole_groups, lambda: wait_ms)
 
-    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[ReceiveResult]) -> None:
+    def message(self, promise: Promise[ReceiveResult]) -> object:
         limits = self.max_records, self.max_bytes, self.lease_ms, self.wait_ms
-        request = Receive(self.subscription, self.owner, self.attempt, *limits, promise, self.whole_groups)
-        post(replicas, group, request, promise)
+        return Receive(self.subscription, self.owner, self.attempt, *limits, promise, self.whole_groups)
 
-    @staticmethod
-    def encode_response(result: ReceiveResult) -> Response:
+    @classmethod
+    def encode_response(cls, result: ReceiveResult) -> Response:
         rows = [
             [
                 *(lease_id, deliveries, isolation_ms, len(run.body)),
@@ -73,8 +76,8 @@ class ReceiveRpc(BaseRpc):
         times = [list(each) for each in result.times]
         return [result.available, rows, result.ready, times], [leased.run.body for leased in result.runs]
 
-    @staticmethod
-    def decode_response(fields: list[Any], payload: memoryview) -> ReceiveResult:
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> ReceiveResult:
         available, rows, ready, times = fields
         runs, at = [], 0
         for lease_id, deliveries, isolation_ms, length, base, base_ms, append_time, first, count in rows:
@@ -84,24 +87,20 @@ class ReceiveRpc(BaseRpc):
         return ReceiveResult(runs, available, ready, [LeaseTimes(*each) for each in times])
 
 
-@dataclass(frozen=True, slots=True)
-class CancelReceiveRpc(VoidRpc):
+@rpc(111, HEADER_NO_RESULT, since=6)
+class CancelReceiveRpc(MailboxRpc[None]):
     """End a receive request whose caller has left; see `CancelReceive`."""
 
-    KIND: ClassVar[int] = 111
     owner: str
     attempt: int
 
-    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[None]) -> None:
-        post(replicas, group, CancelReceive(self.owner, self.attempt, promise), promise)
+    def message(self, promise: Promise[None]) -> object:
+        return CancelReceive(self.owner, self.attempt, promise)
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(112, HEADER, since=6)
 class SettleReceivedRpc(SettleLeasesRpc):
     """Like `SettleLeasesRpc`, but a repeat succeeds while the history still has the first attempt."""
-
-    KIND: ClassVar[int] = 112
-    IDEMPOTENT: ClassVar[bool] = True
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:
         kind, subscription, items, *_ = self.command
@@ -115,6 +114,6 @@ class SettleReceivedRpc(SettleLeasesRpc):
             repeated = shared.history.ranges_of(_EVENTS.get(kind, ()), {item[0] for item in items})
             promise.resolve(done.value._replace(lost=subtract(done.value.lost, normalize(repeated))))
 
-        submit = Submit(self.command)
-        submit.promise.then(on_result)
-        post(replicas, group, submit, submit.promise)
+        message = Submit(self.command)
+        message.promise.then(on_result)
+        post(replicas, group, message, message.promise)

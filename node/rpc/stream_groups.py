@@ -1,4 +1,4 @@
-"""RPCs for the consumer groups of a stream. Since feature level 6.
+"""RPCs for the consumer groups of a stream.
 
 Those that change a group carry a request id, which makes a retry safe. Most results are [Status, value].
 """
@@ -6,9 +6,8 @@ Those that change a group carry a request id, which makes a retry safe. Most res
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import islice
-from typing import Any, ClassVar
+from typing import Any
 
 import trio
 
@@ -16,6 +15,10 @@ from node.partition.actor import Partition
 from node.partition.delivery_report import report_redis_groups
 from node.partition.stream_group_reads import GroupRead
 from node.records.stream_ids import StreamEntry
+from node.rpc.base import (
+    rpc,
+)
+from node.rpc.encodings import CBOR
 from node.rpc.streams import StreamRpc
 from node.state.handlers.stream_groups import Operation, Status, is_idle
 from node.state.stream_groups import COMMAND_ENTRIES_MAX
@@ -26,11 +29,10 @@ LOAD_BYTES = 4 << 20
 LOAD_STEP_ENTRIES = 16
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(225, CBOR, since=6)
 class GroupCommandRpc(StreamRpc[Any]):
     """Apply an `Operation`."""
 
-    KIND: ClassVar[int] = 225
     request: Sequence[int]
     operation: int
     group: bytes
@@ -52,11 +54,10 @@ class GroupCommandRpc(StreamRpc[Any]):
         return await proposed.wait()
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(226, CBOR, since=6)
 class ReadGroupRpc(StreamRpc[Any]):
     """See `StreamGroupReads.read`."""
 
-    KIND: ClassVar[int] = 226
     request: Sequence[int]
     group: bytes
     read: Sequence[Any]
@@ -65,19 +66,13 @@ class ReadGroupRpc(StreamRpc[Any]):
         return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(227, CBOR, since=6, read_only=True)
 class WaitForGroupRpc(StreamRpc[None]):
     """Wait until the stream or its groups have changed since a `Wakeup`, or the leadership ends."""
 
-    KIND: ClassVar[int] = 227
-    READ_ONLY: ClassVar[bool] = True
     end_offset: int
     version: int
     max_wait_ms: int
-
-    @property
-    def wait_ms(self) -> int:
-        return self.max_wait_ms
 
     async def run(self, partition: Partition) -> None:
         state, changed = partition.state, trio.Event()
@@ -91,12 +86,10 @@ class WaitForGroupRpc(StreamRpc[None]):
             del partition.fetches.watchers[changed.set]
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(228, CBOR, since=6, read_only=True)
 class LoadEntriesRpc(StreamRpc[Any]):
     """Return how many of the offsets were looked up, and the entries found."""
 
-    KIND: ClassVar[int] = 228
-    READ_ONLY: ClassVar[bool] = True
     offsets: list[int]
 
     async def run(self, partition: Partition) -> Any:
@@ -110,23 +103,18 @@ class LoadEntriesRpc(StreamRpc[Any]):
         return done, entries
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(229, CBOR, since=6, read_only=True)
 class FindEntriesRpc(StreamRpc[Any]):
     """Return [[ID, offset], ...] for the entries that exist."""
 
-    KIND: ClassVar[int] = 229
-    READ_ONLY: ClassVar[bool] = True
     ids: list[int]
 
     async def run(self, partition: Partition) -> Any:
         return list((await partition.stream.find(self.ids)).items())
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(230, CBOR, since=6, read_only=True)
 class DescribeStreamGroupsRpc(StreamRpc[Any]):
-    KIND: ClassVar[int] = 230
-    READ_ONLY: ClassVar[bool] = True
-
     async def run(self, partition: Partition) -> Any:
         state, first = partition.state, (await partition.stream.describe()).first
         return partition.group_reads.now_ms(), [
@@ -150,10 +138,8 @@ class DescribeStreamGroupsRpc(StreamRpc[Any]):
         ]
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(231, CBOR, since=6, read_only=True)
 class PendingSummaryRpc(StreamRpc[Any]):
-    KIND: ClassVar[int] = 231
-    READ_ONLY: ClassVar[bool] = True
     group: bytes
 
     async def run(self, partition: Partition) -> Any:
@@ -164,12 +150,10 @@ class PendingSummaryRpc(StreamRpc[Any]):
         return Status.OK, [len(group.pending), *group.pending.bounds, counts]
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(232, CBOR, since=6, read_only=True)
 class PendingRangeRpc(StreamRpc[Any]):
     """Scan a bounded part of a range. The value is [log time, rows, the next ID to scan or None]."""
 
-    KIND: ClassVar[int] = 232
-    READ_ONLY: ClassVar[bool] = True
     group: bytes
     first_id: int
     last_id: int
@@ -187,12 +171,9 @@ class PendingRangeRpc(StreamRpc[Any]):
         return Status.OK, [now_ms, list(islice(rows, self.limit)), next(ids, None)]
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(233, CBOR, since=6, read_only=True)
 class GroupBacklogsRpc(StreamRpc[Any]):
     """Return [[group, unread entries, pending entries, consumers, stuck codes], ...]."""
-
-    KIND: ClassVar[int] = 233
-    READ_ONLY: ClassVar[bool] = True
 
     async def run(self, partition: Partition) -> Any:
         reports = await report_redis_groups(partition, partition.group_reads.now_ms())
@@ -201,16 +182,3 @@ class GroupBacklogsRpc(StreamRpc[Any]):
 
 def entry_bytes(entry: StreamEntry) -> int:
     return len(entry.key or b"") + len(entry.value or b"") + len(entry.headers)
-
-
-RPCS = (
-    GroupCommandRpc,
-    ReadGroupRpc,
-    WaitForGroupRpc,
-    LoadEntriesRpc,
-    FindEntriesRpc,
-    DescribeStreamGroupsRpc,
-    PendingSummaryRpc,
-    PendingRangeRpc,
-    GroupBacklogsRpc,
-)

@@ -1,12 +1,10 @@
-"""RPCs on a topic partition as a Redis stream. Since feature level 6. CBOR carries their 128-bit IDs."""
+"""RPCs on a topic partition as a Redis stream."""
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Generic, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 import cbor2
 import trio
@@ -17,15 +15,18 @@ from node.partition.stream_ids import AppendRequest
 from node.partition.stream_reader import StreamInfo
 from node.partition.stream_scan import is_full_page
 from node.partition.stream_trims import trim_with_references
-from node.records.entries import Command
 from node.records.stream_ids import ID_MAX, Append, StreamEntry, Trim
-from node.rpc.base import BaseRpc, LocalReplicas, no_replica_error, post
+from node.rpc.base import (
+    PartitionRpc,
+    post_to,
+    rpc,
+)
+from node.rpc.encodings import CBOR
 from node.state.compaction import GAPS_MAX
+from node.state.handlers import streams
 from plait.wire.batch import read_header
 from plait.wire.errors import LimitReached, OutcomeUnknown, PlaitError
-from replication.peers.channels import Response
-from replication.runtime.actor import Promise
-from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 DELETES_PER_COMMAND = 200
@@ -38,20 +39,16 @@ class Page(NamedTuple):
     """Whether the read may have stopped at the page size, and not at its count or the end of its range."""
 
 
-class StreamRpc(BaseRpc, Generic[T]):
+class StreamRpc(PartitionRpc[T]):
     """Base class for RPCs that run as a task on the leader, after ReadIndex."""
 
     async def run(self, partition: Partition) -> T:
         raise NotImplementedError
 
-    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
-        partition = replicas.partition_of(group)
-        if partition is None:
-            promise.reject(no_replica_error(group))
-        else:
-            partition.stream.tasks.spawn(f"{partition.name}/stream", self._serve, partition, promise)
+    def serve(self, partition: Partition, promise: Promise[T]) -> None:
+        partition.stream.tasks.spawn(f"{partition.name}/stream", self._run_task, partition, promise)
 
-    async def _serve(self, partition: Partition, promise: Promise[T]) -> None:
+    async def _run_task(self, partition: Partition, promise: Promise[T]) -> None:
         with trio.CancelScope() as scope:
             promise.when_abandoned(scope.cancel)
             try:
@@ -63,42 +60,14 @@ class StreamRpc(BaseRpc, Generic[T]):
                 promise.reject(OutcomeUnknown(f"internal error in {partition.name}", forgotten=True))
                 raise
 
-    def fields(self) -> list[Any]:
-        return []
 
-    def payload(self) -> Sequence[Buffer]:
-        return [cbor2.dumps([getattr(self, each.name) for each in dataclasses.fields(self)])]  # type: ignore[arg-type]  # all are dataclasses
-
-    @classmethod
-    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        return cls(*cbor2.loads(bytes(payload)))
-
-    @staticmethod
-    def encode_response(result: Any) -> Response:
-        return [], [cbor2.dumps(result)]
-
-    @classmethod
-    def decode_response(cls, fields: list[Any], payload: memoryview) -> T:
-        return cls.decode_result(cbor2.loads(bytes(payload)))
-
-    @staticmethod
-    def decode_result(plain: Any) -> T:
-        result: T = plain
-        return result
-
-
-@dataclass(frozen=True, slots=True)
-class AppendRpc(StreamRpc[list[int]]):
+@rpc(215, CBOR, since=6, wait_ms=PUBLISH_WAIT_MS)
+class AppendRpc(PartitionRpc[list[int]]):
     """Store appends as one batch, and return the ID or refusal of each. A retry gets the first outcomes."""
 
-    KIND: ClassVar[int] = 215
     incarnation: int
     number: int
     appends: Sequence[Append]
-
-    @property
-    def wait_ms(self) -> int:
-        return PUBLISH_WAIT_MS
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
@@ -106,11 +75,11 @@ class AppendRpc(StreamRpc[list[int]]):
         appends = [Append(*row) for row in rows]
         return cls(incarnation, number, [a._replace(trim=Trim(*a.trim)) if a.trim else a for a in appends])
 
-    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[list[int]]) -> None:
-        partition, request = replicas.partition_of(group), (self.incarnation, self.number)
-        if partition is None or partition.failure is not None:
-            promise.reject(no_replica_error(group) if partition is None else partition.refusal())
+    def serve(self, partition: Partition, promise: Promise[list[int]]) -> None:
+        if partition.failure is not None:
+            promise.reject(partition.refusal())
             return
+        request = self.incarnation, self.number
         last, in_flight = partition.state.stream.last_request(self.incarnation), partition.publishes.appends
         if last is not None and tuple(last.request) == request:
             promise.resolve(last.outcomes())
@@ -123,11 +92,9 @@ class AppendRpc(StreamRpc[list[int]]):
             in_flight[request] = outcomes
             outcomes.then(lambda _: in_flight.__delitem__(request))
             outcomes.then(promise.complete_from)
-            self._publish(replicas, group, partition, outcomes)
+            self._publish(partition, outcomes)
 
-    def _publish(
-        self, replicas: LocalReplicas, group: int, partition: Partition, outcomes: Promise[list[int]]
-    ) -> None:
+    def _publish(self, partition: Partition, outcomes: Promise[list[int]]) -> None:
         request = AppendRequest((self.incarnation, self.number), self.appends)
         batch = request.batch(partition.wall_ms())
         publish = Publish(batch, read_header(batch), f"stream/{self.incarnation}", appends=request)
@@ -147,29 +114,23 @@ class AppendRpc(StreamRpc[list[int]]):
                     return
                 committed: Promise[Any] = Promise()
                 committed.then(respond)
-                partition.leader.proposals.add([Command.STREAM_DELETE, []], committed.complete)
+                partition.leader.proposals.add(streams.delete([]), committed.complete)
             else:
                 respond(done)
 
         publish.promise.then(on_published)
-        post(replicas, group, publish, publish.promise)
+        post_to(partition, publish, publish.promise)
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(216, CBOR, since=6, read_only=True)
 class ReadStreamRpc(StreamRpc[Page]):
     """Read a page of the entries first_id..last_id, waiting up to `max_wait_ms` for the first."""
 
-    KIND: ClassVar[int] = 216
-    READ_ONLY: ClassVar[bool] = True
     first_id: int
     last_id: int
     count: int
     reverse: bool
     max_wait_ms: int
-
-    @property
-    def wait_ms(self) -> int:
-        return self.max_wait_ms
 
     async def run(self, partition: Partition) -> Page:
         read = partial(partition.stream.read, self.first_id, self.last_id, self.count, self.reverse)
@@ -181,39 +142,30 @@ class ReadStreamRpc(StreamRpc[Page]):
                     end, entries = partition.state.last_stable_offset, await read()
         return Page(entries, len(entries) < self.count and is_full_page(entries))
 
-    @staticmethod
-    def decode_result(plain: Any) -> Page:
-        return Page([StreamEntry(*each) for each in plain[0]], plain[1])
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> Page:
+        entries, more = cbor2.loads(bytes(payload))
+        return Page([StreamEntry(*each) for each in entries], more)
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(217, CBOR, since=6, read_only=True)
 class DescribeStreamRpc(StreamRpc[StreamInfo]):
-    KIND: ClassVar[int] = 217
-    READ_ONLY: ClassVar[bool] = True
     with_entries: bool
 
     async def run(self, partition: Partition) -> StreamInfo:
         return await partition.stream.describe(self.with_entries)
 
-    @staticmethod
-    def decode_result(plain: Any) -> StreamInfo:
-        length, last_id, max_deleted_id, added, stable_id, first, last = plain
-        return StreamInfo(
-            length,
-            last_id,
-            max_deleted_id,
-            added,
-            stable_id,
-            first and StreamEntry(*first),
-            last and StreamEntry(*last),
-        )
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> StreamInfo:
+        length, last_id, max_deleted_id, added, stable_id, *ends = cbor2.loads(bytes(payload))
+        first, last = (each and StreamEntry(*each) for each in ends)
+        return StreamInfo(length, last_id, max_deleted_id, added, stable_id, first, last)
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(218, CBOR, since=6)
 class DeleteEntriesRpc(StreamRpc[int]):
     """Delete entries by ID, and return how many existed. A retry does not count what a lost attempt deleted."""
 
-    KIND: ClassVar[int] = 218
     ids: Sequence[int]
 
     async def run(self, partition: Partition) -> int:
@@ -223,15 +175,14 @@ class DeleteEntriesRpc(StreamRpc[int]):
             if found := await partition.stream.find(self.ids[at : at + DELETES_PER_COMMAND]):
                 check_gaps(partition)
                 entries = [[offset, entry_id] for entry_id, offset in found.items()]
-                deleted += await partition.stream.submit([Command.STREAM_DELETE, entries])
+                deleted += await partition.stream.submit(streams.delete(entries))
         return deleted
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(219, CBOR, since=6)
 class TrimStreamRpc(StreamRpc[int]):
     """Trim, and return the number of removed entries. A retry never removes more than the threshold allows."""
 
-    KIND: ClassVar[int] = 219
     trim: Sequence[Any]
 
     async def run(self, partition: Partition) -> int:
@@ -239,15 +190,13 @@ class TrimStreamRpc(StreamRpc[int]):
         before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
         if trim.ref:
             return await trim_with_references(partition.state, partition.stream, trim, before)
-        return int(await partition.stream.submit([Command.STREAM_TRIM, list(trim), before]))
+        return int(await partition.stream.submit(streams.trim(list(trim), before)))
 
 
-@dataclass(frozen=True, slots=True)
+@rpc(220, CBOR, since=6, idempotent=False)
 class SetStreamIdRpc(StreamRpc[str]):
     """Set the last ID and the counters. Return "", or what forbids it: "deleted", "top" or "length"."""
 
-    KIND: ClassVar[int] = 220
-    IDEMPOTENT: ClassVar[bool] = False
     last_id: int
     entries_added: int | None
     max_deleted_id: int
@@ -276,7 +225,7 @@ class SetStreamIdRpc(StreamRpc[str]):
             applied.complete(result)
 
         # Not through the mailbox: the command must be proposed in the term that assigns IDs after it.
-        command = [Command.STREAM_SET_ID, *mine, self.entries_added, self.max_deleted_id]
+        command = streams.set_id(*mine, self.entries_added, self.max_deleted_id)
         partition.leader.proposals.add(command, on_result)
         partition.schedule_turn()
         await applied.wait()
@@ -290,6 +239,3 @@ def check_gaps(partition: Partition) -> None:
             f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it, or upgrade every node",
             reason="deleted_entries",
         )
-
-
-RPCS = (AppendRpc, ReadStreamRpc, DescribeStreamRpc, DeleteEntriesRpc, TrimStreamRpc, SetStreamIdRpc)

@@ -21,8 +21,9 @@ from node.strings.state import KIND_STRING_COMMAND, KIND_VALUE, TIME, StringStat
 from plait.wire.errors import Overloaded, PlaitError, StorageFull, Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RoleChange
-from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
+from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.promise import Promise, rejected
 from replication.storage.log import GroupLog
 
 SWEEP_MS = 1_000
@@ -60,7 +61,7 @@ class StringReplica(CommandReplica):
     def write(self, parts: Sequence[Buffer], grows: bool) -> Promise[Outcomes]:
         """Replicate the result of `encode_command`."""
         if self.ready and grows and (refusal := self._shortage()):
-            refused, reason = self._pressure.refused, refusal.details["reason"]
+            refused, reason = self._pressure.refused, refusal.reason
             refused[reason] = refused.get(reason, 0) + 1
             return rejected(refusal)
         return self._loaded(self.submit(parts))

@@ -373,7 +373,7 @@ class Connection:
                 self.fatal = self._failover.on_failed_attempt(error)
                 if isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
                     self.fatal = error  # a retry would get the same response
-                if isinstance(error, Unavailable) and "missing_nodes" in error.details:
+                if isinstance(error, Unavailable) and error.missing_nodes is not None:
                     self._no_majority = error
             else:
                 self._no_majority = None
@@ -599,4 +599,4 @@ _LASTING_LIMITS = frozenset(
 
 def _is_lasting_limit(error: PlaitError) -> bool:
     """Return whether a limit holds until a resource is deleted, so that a retry cannot succeed."""
-    return isinstance(error, LimitReached) and error.details.get("reason") in _LASTING_LIMITS
+    return isinstance(error, LimitReached) and error.reason in _LASTING_LIMITS

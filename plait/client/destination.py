@@ -171,7 +171,7 @@ class Destination:
         if errors:
             error = errors[0]
             if isinstance(error, PlaitError):
-                error.details["stored"] = count - len(errors)
+                error.stored = count - len(errors)
             if isinstance(error, NotFound):
                 await self._refresh_partitions()
             raise error
@@ -199,7 +199,7 @@ class Destination:
         try:
             self._client._accumulator(self.name, self.partitions, self.arranged).check_size(size_bytes)
         except RecordTooLarge as error:
-            error.details["stored"] = 0
+            error.stored = 0
             raise
 
     async def _refresh_partitions(self) -> None:

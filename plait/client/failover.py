@@ -93,8 +93,8 @@ class Failover:
         target = self._leader_of(error)
         if target == self._current:
             return False  # this broker is about to become leader
-        searched = bool(error.details.get("searched_ms"))  # the broker has already waited for a leader
-        if target is None and not error.details.get("leader") and not searched:
+        searched = bool(error.searched_ms)  # the broker has already waited for a leader
+        if target is None and not error.leader and not searched:
             if self._leaderless_since_s is None:
                 self._leaderless_since_s = now_s
             if now_s - self._leaderless_since_s < NO_LEADER_S:
@@ -112,7 +112,7 @@ class Failover:
 
     def _leader_of(self, error: NotLeader) -> Address | None:
         """Return the leader's address from the error or an earlier connection, if known."""
-        text, node_id = error.details.get("address"), error.details.get("leader")
+        text, node_id = error.address, error.leader
         if isinstance(text, str) and text:
             try:
                 return parse_addresses(text)[0]

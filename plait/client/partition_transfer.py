@@ -46,7 +46,7 @@ class PartitionExport:
                 lambda: ExportPage(0, *self._export, self._offset, self._position), Ok
             )
         except NotFound as error:
-            if error.details.get("interrupted"):
+            if error.interrupted:
                 raise ExportInterrupted(error.message) from None
             raise
         self._offset, self._position, self._is_complete, records, self.records = response.fields

@@ -69,7 +69,7 @@ class FetcherSet:
 
     def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
         """Skip and count the records that retention removed, resuming at the log start offset."""
-        start = error.details.get("start")
+        start = error.start
         if type(start) is not int or start <= fetcher.position:
             return None
         self.skipped_records += start - fetcher.position

@@ -33,7 +33,7 @@ class RecordRules:
     def from_error(cls, error: PlaitError, is_queue: bool) -> RecordRules | None:
         """Return the rules that a rejected batch may have broken, or None if no single record caused the error."""
         if isinstance(error, RecordTooLarge):
-            return cls(error.details.get("limit_bytes"), has_delivery_options=is_queue)
+            return cls(error.limit_bytes, has_delivery_options=is_queue)
         if isinstance(error, BatchInvalid) and NO_KEY in error.message:
             return cls(needs_key=True)
         return cls(has_delivery_options=True) if is_queue and isinstance(error, BadRequest) else None

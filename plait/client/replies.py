@@ -10,7 +10,7 @@ from plait.client.backoff import Backoff
 from plait.client.connection import closed_error
 from plait.client.future import Future
 from plait.client.messages import Leased, Message, Received, header_pairs
-from plait.wire.errors import NameInvalid, NotFound, PlaitError, SettingInvalid, TimedOut, WrongKind
+from plait.wire.errors import NameInvalid, NotFound, PlaitError, SettingInvalid, TimedOut, WrongKind, detail
 from plait.wire.reply_queues import (
     NAMESPACE_HEADER,
     REPLY_QUEUE_SETTINGS,
@@ -32,9 +32,11 @@ TARGETS_MAX = 100
 
 
 class RequestFailed(PlaitError):
-    """The consumer of a request replied with an error. `details["error"]` has its text."""
+    """The consumer of a request replied with an error."""
 
     code = "request_failed"
+    error: str = detail(default="")
+    """The consumer's text."""
 
 
 class Replies:

@@ -212,7 +212,7 @@ class Subscription(Reader):
         try:
             await self._commit(self._positions_now(with_current=with_current))
         except NotFound as error:
-            if "topic_id" not in error.details:  # otherwise the topic is gone, and no offset is left to save
+            if error.topic_id is None:  # otherwise the topic is gone, and no offset is left to save
                 raise
 
     async def _end(self) -> None:
@@ -300,7 +300,7 @@ class Subscription(Reader):
             try:
                 await self._connection.request(partial(self._pinned, request), Empty)
             except StaleGeneration as error:
-                if not error.details.get("sought"):
+                if not error.sought:
                     raise
                 return  # a seek takes precedence
             self._record_committed(part)

@@ -5,19 +5,60 @@ The broker and the SDK raise the same classes, and gateways translate them for t
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar, cast, dataclass_transform
+
+T = TypeVar("T")
 
 
-class PlaitError(Exception):
+class _Detail:
+    """An attribute that is stored in `details` under its name. Until it is set, it is not sent."""
+
+    def __init__(self, default: object) -> None:
+        self._default = default
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, error: PlaitError | None, owner: type) -> object:
+        return self if error is None else error.details.get(self._name, self._default)
+
+    def __set__(self, error: PlaitError, value: object) -> None:
+        error.details[self._name] = value
+
+
+def detail(*, default: T, kw_only: bool = True) -> T:
+    return cast(T, _Detail(default))
+
+
+@dataclass_transform(eq_default=False, field_specifiers=(detail,))
+class _TypedDetails(Exception):
+    """Makes type checkers accept exactly the declared fields as a subclass's keyword arguments."""
+
+    details: dict[str, Any]
+
+
+class PlaitError(_TypedDetails):
     """Base class of all Plait errors.
 
     `code` is a stable identifier for programs. If `retriable` is true, the same request may succeed later. If
-    `unknown` is true, the request may have taken effect, so only idempotent requests are safe to retry.
+    `unknown` is true, the request may have taken effect, so only idempotent requests are safe to retry. `details`
+    holds the fields that are set, by name.
     """
 
     code: ClassVar[str] = "internal"
     retriable: ClassVar[bool] = False
     unknown: ClassVar[bool] = False
+
+    message: str
+    reason: str = detail(default="")
+    """A stable name for the cause, such as the limit that was reached."""
+    retry_after_ms: int = detail(default=0)
+    stored: int | None = detail(default=None)
+    """How many messages or copies of a failed publish were stored."""
+    records: int | None = detail(default=None)
+    """How many records the error affects."""
+    counted: bool = detail(default=False)
+    """Whether a node has counted the error in its metrics. Not sent to clients."""
 
     def __init__(self, message: str, **details: Any) -> None:
         super().__init__(message)
@@ -30,7 +71,7 @@ class PlaitError(Exception):
     @property
     def retry_after_s(self) -> float:
         """The retry delay in seconds that the broker suggests for Overloaded and StorageFull, or 0."""
-        return float(self.details.get("retry_after_ms", 0)) / 1000
+        return self.retry_after_ms / 1000
 
 
 class InternalError(PlaitError):
@@ -41,6 +82,10 @@ class BadRequest(PlaitError):
     """The request is malformed or violates the protocol, and had no effect."""
 
     code = "bad_request"
+    field: str = detail(default="")
+    """The invalid field of the request."""
+    argument: str = detail(default="")
+    """The invalid argument of a binding."""
 
 
 class UnsupportedVersion(PlaitError):
@@ -65,6 +110,8 @@ class PermissionDenied(PlaitError):
     """The user lacks a permission that the request needs, or the client has not logged in."""
 
     code = "permission_denied"
+    internal: bool = detail(default=False)
+    """Whether the request was a publish to an internal exchange."""
 
 
 class NameInvalid(PlaitError):
@@ -77,12 +124,21 @@ class NotFound(PlaitError):
     """The topic, queue, partition, subscription or node does not exist."""
 
     code = "not_found"
+    exchange: str | None = detail(default=None)
+    producer_id: int | None = detail(default=None)
+    topic_id: int | None = detail(default=None)
+    interrupted: bool = detail(default=False)
+    """Whether the export that the request continues has ended."""
 
 
 class AlreadyExists(PlaitError):
     """A resource with this name exists with different settings. Nothing was changed."""
 
     code = "already_exists"
+    field: str = detail(default="")
+    """The exchange's setting that differs."""
+    current: str | bool = detail(default="")
+    received: str | bool = detail(default="")
 
 
 class InUse(PlaitError):
@@ -104,97 +160,124 @@ class SettingInvalid(PlaitError):
 
 
 class RecordTooLarge(PlaitError):
-    """A record or batch is over its limit; `details` has limit_bytes and size_bytes. It was not stored."""
+    """A record or batch is over its limit. It was not stored."""
 
     code = "record_too_large"
+    limit_bytes: int | None = detail(default=None)
+    size_bytes: int | None = detail(default=None)
 
 
 class BatchInvalid(PlaitError):
     """A record batch is damaged: length, checksum, counts or compression. It was not stored."""
 
     code = "batch_invalid"
+    timestamp_ms: int | None = detail(default=None)
+    """The record timestamp that the topic does not allow."""
 
 
 class OffsetOutOfRange(PlaitError):
-    """The offset is before the first retained record or after the end. `details` has start and end."""
+    """The offset is before the first retained record or after the end."""
 
     code = "offset_out_of_range"
+    start: int | None = detail(default=None)
+    end: int | None = detail(default=None)
 
 
 class SequenceOutOfOrder(PlaitError):
     """An idempotent producer's sequence has a gap. The batch was not stored; create a new producer."""
 
     code = "sequence_out_of_order"
+    expected: int | None = detail(default=None)
+    got: int | None = detail(default=None)
 
 
 class ProducerFenced(PlaitError):
     """A newer epoch of this producer exists. The batch was not stored."""
 
     code = "producer_fenced"
+    why: str = detail(default="")
+    epoch: int | None = detail(default=None)
 
 
 class TransactionAborted(PlaitError):
-    """The transaction was aborted and had no effect. `details["why"]`, if present, gives the reason."""
+    """The transaction was aborted and had no effect."""
 
     code = "transaction_aborted"
+    why: str = detail(default="")
+    epoch: int | None = detail(default=None)
+    clock_ms: int | None = detail(default=None)
+    """The log time of a partition that found the transaction's deadline passed."""
 
 
 class LeaseLost(PlaitError):
     """The lease expired, or the message was requeued, claimed by another consumer or purged."""
 
     code = "lease_lost"
+    partition: int | None = detail(default=None)
+    offset: int | None = detail(default=None)
 
 
 class StaleGeneration(PlaitError):
-    """The reader is not a member of the consumer group, or no longer owns the partitions.
-
-    The request had no effect. `details["partitions"]`, if present, lists the lost partitions.
-    """
+    """The reader is not a member of the consumer group, or no longer owns the partitions. Nothing was done."""
 
     code = "stale_generation"
+    partitions: list[Any] | None = detail(default=None)
+    """The lost partitions."""
+    sought: bool = detail(default=False)
+    """Whether a seek has overridden the commit."""
 
 
 class Overloaded(PlaitError):
-    """The broker is applying backpressure and stored nothing. `details` has reason and retry_after_ms."""
+    """The broker is applying backpressure and stored nothing."""
 
     code = "overloaded"
     retriable = True
+    buffer_bytes: int | None = detail(default=None)
+    """The size of the receiving node's buffer, if that is what is full."""
+    fits: int | None = detail(default=None)
+    """How many of a dead-letter batch's records the full queue has room for."""
 
 
 class LimitReached(PlaitError):
     """A broker limit was reached, such as the number of connections, consumers, topics or pending requests.
 
-    `details["reason"]` names the limit.
+    `reason` names the limit.
     """
 
     code = "limit_reached"
     retriable = True
+    limit: int | None = detail(default=None)
 
 
 class StorageFull(PlaitError):
-    """Disks are nearly full and nothing was stored. Consuming and acknowledging still work.
-
-    `details` has reason and retry_after_ms.
-    """
+    """Disks are nearly full and nothing was stored. Consuming and acknowledging still work."""
 
     code = "storage_full"
     retriable = True
 
 
 class StorageDamaged(PlaitError):
-    """Part of the partition's data on disk is damaged: it is not served. `details` has file and position."""
+    """Part of the partition's data on disk is damaged: it is not served."""
 
     code = "storage_damaged"
+    file: str = detail(default="")
+    position: int | None = detail(default=None)
+    group: int | None = detail(default=None)
+    partition: int | None = detail(default=None)
 
 
 class NotLeader(PlaitError):
-    """This node is not the leader. The request had no effect and should be sent to the leader.
-
-    If known, `details` has the node id as leader (0 if there is no leader) and its "host:port" as address.
-    """
+    """This node is not the leader. The request had no effect and should be sent to the leader."""
 
     code = "not_leader"
     retriable = True
+    leader: int = detail(default=0)
+    """The leader's node id, or 0 if none is known."""
+    address: str = detail(default="")
+    """The leader's host:port."""
+    term: int = detail(default=0)
+    searched_ms: int = detail(default=0)
+    """How long the node has already waited for a leader."""
 
 
 class Unavailable(PlaitError):
@@ -202,6 +285,8 @@ class Unavailable(PlaitError):
 
     code = "unavailable"
     retriable = True
+    missing_nodes: list[int] | None = detail(default=None)
+    """The nodes that a starting node waits for."""
 
 
 class OutcomeUnknown(PlaitError):
@@ -210,6 +295,8 @@ class OutcomeUnknown(PlaitError):
     code = "outcome_unknown"
     retriable = True
     unknown = True
+    forgotten: bool = detail(default=False)
+    """Whether a retry cannot learn the outcome either."""
 
 
 class TimedOut(PlaitError):

@@ -40,8 +40,9 @@ from replication.raft.output import RoleState
 from replication.raft.progress import ReplicationMode
 from replication.raft.quorum import has_quorum
 from replication.raft.settings import RaftSettings
-from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
+from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, rejected
 from replication.snapshots.throttle import Throttle
 from replication.storage.damage import Damage, StorageFailed
 from replication.storage.entry_batch import payload_bytes_of
@@ -761,7 +762,7 @@ class Group(Actor):
         while core.role is Role.LEADER and not self._is_inactive() and clock.monotonic_ns() < deadline_ns:
             if not _has_healthy_follower(core):
                 return
-            await clock.sleep_until(clock.monotonic_ns() + self._settings.beat_ms * 1_000_000)
+            await clock.sleep_ms(self._settings.beat_ms)
         raise NotLeader(f"{self.name} is being repaired on this node; nothing was read; try again", leader=0)
 
     def _report_damage(self, core: RaftCore, now_ns: int) -> None:

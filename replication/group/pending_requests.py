@@ -8,7 +8,7 @@ from operator import itemgetter
 from plait.wire.errors import NotLeader, OutcomeUnknown, Unavailable
 from replication.raft.core import RaftCore
 from replication.raft.output import Output
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class PendingRequests:

@@ -10,7 +10,7 @@ from replication.raft.core import RaftCore
 from replication.raft.elections import awaits_votes, may_campaign
 from replication.raft.membership import Membership
 from replication.raft.messages import Message
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 
 BACKOFF_DOUBLINGS_MAX = 3
 """How often the time between a replica's failed elections doubles."""

@@ -27,8 +27,8 @@ from plait.wire.errors import (
 from plait.wire.frames import decode_plain, encode_plain
 from replication.peers.protocol import NUMBER_MAX
 from replication.peers.settings import PeerSettings
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise, rejected
 
 REQUEST = 1
 MORE_REQUEST = 2

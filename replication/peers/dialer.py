@@ -31,11 +31,10 @@ from replication.peers.protocol import (
     read_welcome,
 )
 from replication.peers.settings import PeerSettings
-from replication.runtime.environment import Environment, Stream
+from replication.runtime.environment import NS_PER_MS, Environment, Stream
 
 _logger = structlog.get_logger("plait.peers")
 
-NS_PER_MS = 1_000_000
 CROSSED = "crossed"
 """Refusal code for the losing connection when both nodes dial at once."""
 DOUBLINGS_MAX = 16

@@ -40,12 +40,12 @@ from replication.peers.protocol import (
 )
 from replication.peers.send_queue import SendQueue
 from replication.raft.messages import Append, Message
-from replication.runtime.actor import Actor, Host, Promise, rejected
-from replication.runtime.environment import Buffer
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS, Buffer
+from replication.runtime.promise import Promise, rejected
 
 _logger = structlog.get_logger("plait.peers")
 
-NS_PER_MS = 1_000_000
 RECENT_SENDER_HEARTBEATS = 10
 """A Raft group is told of a broken connection for at least this many heartbeats after it last sent entries."""
 PROMPT_HEARTBEATS = 3

@@ -20,7 +20,7 @@ from replication.peers.counters import Counters
 from replication.peers.heartbeats import QuiescedGroups
 from replication.peers.incarnations import Incarnation
 from replication.peers.join import Join, Joined, challenge_header, is_join, read_join
-from replication.peers.link import NS_PER_MS, PeerLink
+from replication.peers.link import PeerLink
 from replication.peers.node_events import GroupMember, NodeEvents
 from replication.peers.protocol import (
     NODE_REMOVED,
@@ -37,8 +37,9 @@ from replication.peers.protocol import (
 )
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message
-from replication.runtime.actor import Host, MailboxFull, Promise, rejected
-from replication.runtime.environment import Buffer, Environment, Stream, TlsRequired
+from replication.runtime.actor import Host, MailboxFull
+from replication.runtime.environment import NS_PER_MS, Buffer, Environment, Stream, TlsRequired
+from replication.runtime.promise import Promise, rejected
 
 _logger = structlog.get_logger("plait.peers")
 
@@ -410,7 +411,7 @@ class Peers:
                 except OSError as error:  # out of resources; pending connections stay in the listen backlog
                     self.counters.accept_errors += 1
                     _logger.warning("cannot accept a node", error=str(error))
-                    await clock.sleep_until(clock.monotonic_ns() + ACCEPT_BACKOFF_MS * NS_PER_MS)
+                    await clock.sleep_ms(ACCEPT_BACKOFF_MS)
                     continue
                 except trio.ClosedResourceError:
                     return

@@ -40,7 +40,8 @@ from replication.raft.messages import (
 from replication.raft.output import Output, RoleState
 from replication.raft.progress import Progress
 from replication.raft.read_index import PendingReads
-from replication.raft.settings import NS_PER_MS, RaftSettings
+from replication.raft.settings import RaftSettings
+from replication.runtime.environment import NS_PER_MS
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -22,7 +22,7 @@ from replication.raft.messages import (
     VoteResponse,
 )
 from replication.raft.quorum import VoteResult, tally
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 
 if TYPE_CHECKING:
     from replication.raft.core import RaftCore

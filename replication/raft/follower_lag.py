@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from replication.machine.interface import Role
 from replication.raft.core import RaftCore
 from replication.raft.progress import Progress, ReplicationMode
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 
 CAUGHT_UP_MS = 2_000
 """A follower missing committed entries counts as caught up if it acknowledged any within this time."""

@@ -24,7 +24,7 @@ from replication.raft.messages import (
 )
 from replication.raft.progress import Progress, ReplicationMode
 from replication.raft.quorum import has_quorum, quorum_value
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 from replication.storage.entry_batch import EntryBatch, payload_bytes_of
 
 if TYPE_CHECKING:

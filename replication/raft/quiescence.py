@@ -16,7 +16,7 @@ from replication.raft import elections, follower
 from replication.raft.messages import Quiesce, QuiesceResponse
 from replication.raft.progress import Progress, ReplicationMode
 from replication.raft.quorum import has_quorum
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 
 if TYPE_CHECKING:
     from replication.raft.core import RaftCore

@@ -1,4 +1,4 @@
-"""Actors with bounded mailboxes, the host task that runs them, and promises.
+"""Actors with bounded mailboxes, and the host task that runs them.
 
 Only an actor touches its own state; other code calls `post`. Handlers are synchronous, so state cannot change
 between a check and the action that relies on it. Disk and network I/O runs in spawned tasks that post their
@@ -10,12 +10,11 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import structlog
 import trio
 
-from plait.wire.errors import PlaitError
 from replication.runtime.environment import TIMER_S_MAX, Clock, Tasks
 from replication.runtime.turn import Stage, Turn
 
@@ -34,128 +33,6 @@ CANCELLED_ALARMS_MAX = 1_024
 
 class MailboxFull(Exception):
     """The actor's mailbox is full. The message was not posted, so the caller must reject its request."""
-
-
-class Promise(Generic[T]):
-    """A future that is either resolved with a value or rejected with an error, once.
-
-    Cancelling `wait` abandons the promise. The code doing the work can check `abandoned`, or register with
-    `when_abandoned`, and drop the work.
-    """
-
-    __slots__ = ("_callbacks", "_on_abandoned", "abandoned", "done", "error", "value")
-
-    def __init__(self) -> None:
-        self.done = False
-        self.abandoned = False
-        self.value: T | None = None
-        self.error: Exception | None = None
-        self._callbacks: list[Callable[[Promise[T]], None]] | None = None
-        self._on_abandoned: list[Callable[[], None]] | None = None
-
-    def resolve(self, value: T) -> None:
-        """Complete the promise with a value, unless it is already done."""
-        if not self.done:
-            self.value = value
-            self._finish()
-
-    def reject(self, error: Exception) -> None:
-        """Complete the promise with an error, unless it is already done."""
-        if not self.done:
-            if isinstance(error, PlaitError):  # its frames would keep the request in a reference cycle
-                error.__traceback__ = None
-            self.error = error
-            self._finish()
-
-    def complete(self, result: T | PlaitError) -> None:
-        """Reject the promise if `result` is an error, and resolve it otherwise."""
-        if isinstance(result, PlaitError):
-            self.reject(result)
-        else:
-            self.resolve(result)
-
-    def complete_from(self, other: Promise[T]) -> None:
-        """Copy the value or error of another completed promise."""
-        if other.error is not None:
-            self.reject(other.error)
-        else:
-            self.resolve(other.result())
-
-    def then(self, callback: Callable[[Promise[T]], None]) -> None:
-        """Run `callback` when the promise is done, or immediately if it already is.
-
-        Exceptions from the callback are logged and do not reach the code that completed the promise.
-        """
-        if self.done:
-            self._call(callback)
-        elif self._callbacks is None:
-            self._callbacks = [callback]
-        else:
-            self._callbacks.append(callback)
-
-    def abandon(self, error: Exception | None = None) -> None:
-        """Signal that the caller no longer needs the result. With `error`, reject the promise first."""
-        callbacks = None
-        if not (self.done or self.abandoned):
-            self.abandoned = True
-            callbacks, self._on_abandoned = self._on_abandoned, None
-        if error is not None:
-            self.reject(error)
-        for callback in callbacks or ():
-            callback()
-
-    def when_abandoned(self, callback: Callable[[], None]) -> None:
-        """Run `callback` if the promise is abandoned before it completes, or immediately if it already was."""
-        if self.abandoned:
-            callback()
-        elif self._on_abandoned is None:
-            self._on_abandoned = [callback]
-        else:
-            self._on_abandoned.append(callback)
-
-    async def wait(self) -> T:
-        """Wait for completion, then return the value or raise the error."""
-        if not self.done:
-            event = trio.Event()
-            self.then(lambda _: event.set())
-            try:
-                await event.wait()
-            finally:
-                self.abandon()
-        return self.result()
-
-    def result(self) -> T:
-        """Return the value of a completed promise, or raise its error."""
-        assert self.done, "the promise is not done"
-        if self.error is not None:
-            raise self.error
-        return self.value  # type: ignore[return-value]  # resolve() stored a T
-
-    def _finish(self) -> None:
-        self.done = True
-        callbacks, self._callbacks = self._callbacks, None
-        self._on_abandoned = None
-        if callbacks is not None:
-            for callback in callbacks:
-                self._call(callback)
-
-    def _call(self, callback: Callable[[Promise[T]], None]) -> None:
-        try:
-            callback(self)
-        except Exception as error:  # a bug in the callback must not crash the code that completes the promise
-            _logger.error("answer not taken", exc_info=error)
-
-
-def resolved(value: T) -> Promise[T]:
-    promise: Promise[T] = Promise()
-    promise.resolve(value)
-    return promise
-
-
-def rejected(error: Exception) -> Promise[Any]:
-    promise: Promise[Any] = Promise()
-    promise.reject(error)
-    return promise
 
 
 class Actor:

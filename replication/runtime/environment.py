@@ -22,6 +22,7 @@ Buffer = bytes | bytearray | memoryview
 T = TypeVar("T")
 
 
+NS_PER_MS = 1_000_000
 TIMER_S_MAX = 60
 """Longest single sleep. Event loop timers stop while the machine is suspended, but `Clock` keeps running."""
 DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
@@ -39,6 +40,9 @@ class Clock(Protocol):
 
     async def sleep_until(self, deadline_ns: int) -> None:
         """Return when `monotonic_ns()` has reached the deadline."""
+
+    async def sleep_ms(self, duration_ms: int) -> None:
+        await self.sleep_until(self.monotonic_ns() + duration_ms * NS_PER_MS)
 
 
 class File(Protocol):

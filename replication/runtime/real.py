@@ -15,7 +15,7 @@ from typing import Any, TypeVar, cast
 import trio
 
 from replication.runtime import portable
-from replication.runtime.environment import TIMER_S_MAX, Buffer, Environment, Memory, Stream
+from replication.runtime.environment import TIMER_S_MAX, Buffer, Clock, Environment, Memory, Stream
 from replication.runtime.poller import Poller
 from replication.runtime.sockets import PolledListener, PolledStream
 
@@ -35,7 +35,7 @@ CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """Prefer a clock that runs during system suspend, so that leases and delays are not extended."""
 
 
-class RealClock:
+class RealClock(Clock):
     def monotonic_ns(self) -> int:
         return time.clock_gettime_ns(CLOCK_ID)
 

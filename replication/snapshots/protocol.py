@@ -9,12 +9,11 @@ from typing import Any
 
 from plait.wire.errors import BadRequest, Overloaded, Unavailable
 from replication.machine.interface import Entry, Range
-from replication.runtime.actor import Promise
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise
 
 CHANNEL = "snapshot"
-NS_PER_MS = 1_000_000
 
 _ROW = Struct("<QQBIqII")
 

@@ -18,11 +18,10 @@ import trio
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.machine.interface import Entry, PrepareRestore
 from replication.raft.messages import SnapshotOffer
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer, Environment
+from replication.runtime.promise import Promise
 from replication.snapshots.protocol import (
     CHANNEL,
-    NS_PER_MS,
     Handler,
     PartialState,
     ReceivedResponse,
@@ -302,7 +301,7 @@ class _Download:
             pending = self._send(request)
 
     async def _pause(self, wait_ms: int) -> None:
-        await self._clock.sleep_until(self._clock.monotonic_ns() + wait_ms * NS_PER_MS)
+        await self._clock.sleep_ms(wait_ms)
 
 
 def _abandon_all(promises: deque[Promise[ReceivedResponse]]) -> None:

@@ -9,10 +9,9 @@ from typing import Any
 
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.machine.interface import Entry, Range
-from replication.runtime.actor import Promise, rejected
-from replication.runtime.environment import Environment
+from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.promise import Promise, rejected
 from replication.snapshots.protocol import (
-    NS_PER_MS,
     Response,
     TransferCounters,
     TransferSettings,

@@ -403,7 +403,7 @@ class Flusher:
         if await self._environment.tasks.offload(THREAD_QUEUE, self._free_space):
             return
         clock = self._environment.clock
-        await clock.sleep_until(clock.monotonic_ns() + RETRY_MS * 1_000_000)
+        await clock.sleep_ms(RETRY_MS)
 
 
 WriteChunk = list[tuple[GroupCapture, int, int]]

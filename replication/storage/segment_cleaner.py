@@ -333,7 +333,7 @@ class Scrubber:
     async def run(self) -> None:
         """Scrub all groups periodically until cancelled."""
         while self._bytes_per_s:
-            await self._clock.sleep_until(self._clock.monotonic_ns() + SCRUB_PAUSE_MS * 1_000_000)
+            await self._clock.sleep_ms(SCRUB_PAUSE_MS)
             for group in list(self._logs):
                 await self.scrub(group)
             self.rounds += 1

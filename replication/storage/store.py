@@ -373,10 +373,10 @@ class Store:
         for log in self._logs.values():
             self._flusher.schedule.update(log)
         if self._many_recovered():
-            await clock.sleep_until(clock.monotonic_ns() + RECOVERY_FLUSH_DELAY_MS * 1_000_000)
+            await clock.sleep_ms(RECOVERY_FLUSH_DELAY_MS)
             self._flusher.trigger()
         while True:
-            await clock.sleep_until(clock.monotonic_ns() + self._settings.janitor_interval_ms * 1_000_000)
+            await clock.sleep_ms(self._settings.janitor_interval_ms)
             try:
                 await self._environment.tasks.offload("wal-files", self._space.poll)
                 await self._manifest.save()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import structlog
 
+from replication.runtime.environment import NS_PER_MS
 from replication.storage.settings import StorageSettings
 from replication.storage.wal import Wal
 
-NS_PER_MS = 1_000_000
 STALL_MS = 500
 """Time without a completed sync after which the WAL is stalled. Also the most that one sample adds to that time,
 because a pause of this process says nothing about the disk.

@@ -66,8 +66,8 @@ def reencode_frame(frame: bytes) -> bytes:
 
 
 def reencode_request(tag: int, fields: list, payload: bytes) -> tuple[list, bytes]:
-    request = RPC_TYPES[tag].decode_request(fields, memoryview(payload))
-    return request.fields(), b"".join(request.payload())
+    fields, parts = RPC_TYPES[tag].decode_request(fields, memoryview(payload)).encode_request()
+    return fields, b"".join(parts)
 
 
 def reencode_response(tag: int, fields: list, payload: bytes) -> tuple[list, bytes]:

@@ -10,8 +10,9 @@ import cbor2
 from cluster.consumer_groups.commands import decode_group_command, encode_group_command
 from cluster.model.commands import decode_command, encode_command, feature_of
 from cluster.transactions.commands import decode_transaction_command, encode_transaction_command
-from node.records.entries import COMMANDS_SINCE, Command
+from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
+from node.state.handlers.table import declaration_of
 from plait.wire.errors import BadRequest
 from plait.wire.layouts import READ_ONLY, parse_request
 
@@ -37,9 +38,9 @@ def rpc(sample: bytes) -> dict:
     kind = RPC_TYPES[number]
     request = kind.decode_request(fields, memoryview(payload))
     result = kind.decode_response(response_fields, memoryview(response_payload))
-    fields, parts = kind.encode_response(result)
+    encoded = request.encode_request(), kind.encode_response(result)
     return {
-        "bytes": cbor2.dumps([number, [request.fields(), b"".join(request.payload())], [fields, b"".join(parts)]]),
+        "bytes": cbor2.dumps([number, *([fields, b"".join(parts)] for fields, parts in encoded)]),
         "request": request,
         "result": result,
         "idempotent": kind.IDEMPOTENT,
@@ -76,7 +77,7 @@ def catalogue_command(sample: bytes) -> dict:
 def partition_command(sample: bytes) -> dict:
     """A partition command is a plain list, so its sample is only its number."""
     number = cbor2.loads(sample)
-    return {"bytes": sample, "name": Command(number).name, "since": COMMANDS_SINCE.get(number, 0)}
+    return {"bytes": sample, "name": Command(number).name, "since": declaration_of([number]).since}
 
 
 FAMILIES = {

@@ -38,8 +38,8 @@ from replication.peers.protocol import (
 )
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Heartbeat
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise
 
 PLAIN = st.recursive(
     st.none()

@@ -18,8 +18,8 @@ from node.node import Node, NodeSettings
 from node.partition.actor import Partition
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise
 from replication.runtime.real import real_environment
 from replication.storage.log import GroupLog
 from replication.storage.store import LOCK, StorageSettings

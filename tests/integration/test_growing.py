@@ -15,7 +15,7 @@ from node.partition.actor import Partition
 from node.partition.publish import Publish, Published
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.clusters import retrying, until
 from tests.integration.fleets import Fleet, running_fleet
 from tests.integration.nodes import batch_of

@@ -19,7 +19,7 @@ from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.filters import Filter
 from replication.machine.interface import run_steps
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.nodes import running_node
 from tests.integration.test_native_bad_input import expect, served_broker
 

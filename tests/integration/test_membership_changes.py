@@ -14,7 +14,7 @@ from cluster.model.commands import Reassign
 from node.monitoring.partition_health import LISTED_UNHEALTHY
 from node.monitoring.status import CHANNEL
 from plait.cli.commands.node import _warning
-from replication.runtime.actor import resolved
+from replication.runtime.promise import resolved
 from tests.integration.clusters import POLL_S, WAIT_S, Cluster, running_cluster, until
 
 

@@ -13,7 +13,7 @@ from node.broker.consumer import Attachment
 from node.node import Node
 from node.partition.actor import Partition
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.nodes import Inbox, batch_of, consume, crashing_node, running_node
 from tests.sampling import sampled
 

@@ -17,7 +17,7 @@ from plait.wire import Buffer, records
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.compression import decompress
 from plait.wire.errors import NotFound, NotLeader, Overloaded, PlaitError, SequenceOutOfOrder
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.nodes import batch_of, consume, crashing_node, idempotent, running_node
 from tests.integration.test_node import read_all
 

@@ -16,7 +16,8 @@ from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise
 from replication.runtime.real import real_environment
 from tests.sim.peer_world import Member
 

@@ -10,7 +10,7 @@ import trio
 
 import plait
 from plait.worker.sources import QueueSource, SubscriptionSource
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.test_permissions import denied, names
 from tests.integration.virtual_logins import secured
 

@@ -14,7 +14,7 @@ from node.partition.publish import Published
 from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.errors import Closed, Overloaded
 from replication.peers.settings import PeerSettings
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, consume
 from tests.integration.test_routing import follower

@@ -13,7 +13,7 @@ from cluster.model.commands import ChangeNode, SetLiveness
 from node.broker.consumer import Attachment
 from node.node import Node
 from plait.wire.errors import NotFound
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.clusters import NODES, POLL_S, WAIT_S, retrying, running_cluster, until
 from tests.integration.nodes import Inbox, batch_of, consume
 from tests.integration.test_routing import follower, other_leader

@@ -19,7 +19,7 @@ from node.rpc.partition import IdempotentCommandRpc
 from node.state.machine import PartitionState
 from plait.wire.errors import NotLeader
 from replication.machine.interface import run_steps
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.clusters import until
 from tests.integration.nodes import batch_of
 from tests.integration.test_cluster_simulated import HOSTS, World, simulate

@@ -12,7 +12,7 @@ import trio
 from cluster.model import commands
 from cluster.model.features import ACTIVATION_FEATURE, FEATURES
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.integration.clusters import NODES, POLL_S, WAIT_S, Member, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 

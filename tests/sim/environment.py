@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import trio
 import trio.abc
 
-from replication.runtime.environment import Environment, Network
+from replication.runtime.environment import Clock, Environment, Network
 from replication.runtime.turn import Turn
 from tests.sim.disk import CrashHere, SimDisk
 from tests.sim.network import SimNetwork
@@ -30,7 +30,7 @@ THREAD_DELAY_NS_MAX = 200_000
 HUNG_POLL_NS = 50_000_000
 
 
-class SimClock:
+class SimClock(Clock):
     """A node's clock: simulated time, run at a rate of its own and from an offset of its own."""
 
     def __init__(self, *, rate: float = 1.0, offset_ns: int = 0, wall_ms: int = EPOCH_MS) -> None:

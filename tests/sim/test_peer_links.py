@@ -14,7 +14,7 @@ from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import CONTROL
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Heartbeat
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.sampling import sampled
 from tests.sim.environment import SimClock
 from tests.sim.pauses import Gate

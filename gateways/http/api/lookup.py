@@ -37,7 +37,7 @@ async def find_row(
             if not is_complete(found):
                 raise Unavailable(f"cannot look up the {kind} {name!r:.300} while nodes are down; check the nodes")
             raise NotFound(f"there is no {kind} {name!r:.300}")
-        await clock.sleep_until(clock.monotonic_ns() + NEW_ROW_POLL_MS * 1_000_000)
+        await clock.sleep_ms(NEW_ROW_POLL_MS)
 
 
 async def try_detail(call: Call, work: Awaitable[T]) -> tuple[T | None, Json | None]:

@@ -25,7 +25,7 @@ from node.broker.access.fanouts import Orphan, Subscriber
 from plait.wire import delivery
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 MESSAGE_BYTES_DEFAULT = 256 << 10
 SEQUENCE_NUMBERS_PER_MS = 100_000

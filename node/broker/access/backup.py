@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.backup import Definitions, Page
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionBackup:

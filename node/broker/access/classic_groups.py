@@ -11,8 +11,7 @@ from msgspec import structs
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.classic_groups import Assignment, Caller, GroupReport, Joined, MemberProfile, Synced
-from node.broker.requests import map_result
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 
@@ -65,7 +64,7 @@ class SessionClassicGroups:
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return report and self._localize(report)
 
-        return map_result(self._broker.classic_groups.describe(self._key(group)), check)
+        return self._broker.classic_groups.describe(self._key(group)).map(check)
 
     def coordinated_here(self) -> Promise[list[GroupReport]]:
         guard = self._guard
@@ -78,7 +77,7 @@ class SessionClassicGroups:
                 if guard.names.has(each.name) and guard.may_share("read", each.name) and self._may_read(each)
             ]
 
-        return map_result(self._broker.classic_groups.coordinated_here(), visible)
+        return self._broker.classic_groups.coordinated_here().map(visible)
 
     def _key(self, group: str) -> str:
         return self._guard.shared_key("read", "group", group)

@@ -9,10 +9,9 @@ from typing import Any
 from node.broker.access.guard import Guard
 from node.broker.access.permissions import Grant, NamespaceInfo, UserPermissions
 from node.broker.access.services import Services
-from node.broker.requests import map_result
 from node.broker.results import ClusterStatus, SettingInfo
 from node.broker.users import AccessKeyInfo, UserInfo
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionCluster:
@@ -53,7 +52,7 @@ class SessionUsers:
         def with_grants(users: list[UserInfo]) -> list[UserPermissions]:
             return [UserPermissions(each.name, each.administrator, grants_of(each.name)) for each in users]
 
-        return map_result(self._broker.users.names(), with_grants)
+        return self._broker.users.names().map(with_grants)
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password. Every user may change their own."""
@@ -83,7 +82,7 @@ class SessionUsers:
         self._require_self_or_administrator(user, "delete another user's access key")
         deleted = self._broker.users.delete_key(user, key_id)
         # Logged on success only, because a wrong id may be a pasted secret.
-        return map_result(deleted, lambda _: self._guard.log("delete an access key", user, key_id=key_id))
+        return deleted.map(lambda _: self._guard.log("delete an access key", user, key_id=key_id))
 
     def _require_self_or_administrator(self, user: str, action: str) -> None:
         if not user or user != self._guard.user:

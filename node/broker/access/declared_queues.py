@@ -8,8 +8,7 @@ from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.declared_queues import QueueStatus
 from node.broker.direct_replies import Deliver
-from node.broker.requests import map_result
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionDeclaredQueues:
@@ -21,7 +20,7 @@ class SessionDeclaredQueues:
         def localized(found: QueueStatus | None) -> QueueStatus | None:
             return found and replace(found, settings=self._guard.names.unqualify_settings(found.settings))
 
-        return map_result(self._broker.declared.status(self._guard.visible_key(name), client, touch), localized)
+        return self._broker.declared.status(self._guard.visible_key(name), client, touch).map(localized)
 
     def delete(self, name: str, topic_id: int, if_empty: bool) -> Promise[bool]:
         key = self._guard.key("configure", name)

@@ -14,13 +14,12 @@ from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.exchange_publisher import Destinations, Plan
 from node.broker.exchanges import BindingInfo, ExchangeInfo
-from node.broker.requests import map_result
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound, PermissionDenied, PlaitError
 from plait.wire.names import ESCAPE
-from replication.runtime.actor import Promise, rejected, resolved
+from replication.runtime.promise import Promise, rejected, resolved
 
 DEFAULT_EXCHANGE_ALIAS = "amq.default"
 """The name of the default exchange in permissions."""
@@ -66,7 +65,7 @@ class SessionExchanges:
         """List the exchanges on which the user has any right."""
         self._guard.require_login()
         listed = self._broker.exchanges.names(self._namespace, local)
-        return map_result(listed, lambda found: [each for each in found if self.may(each.name, *RIGHTS)])
+        return listed.map(lambda found: [each for each in found if self.may(each.name, *RIGHTS)])
 
     def bindings(self, source: str, *, local: bool = False) -> Promise[list[BindingInfo]]:
         self.require("read", source)
@@ -75,7 +74,7 @@ class SessionExchanges:
         def localized(found: list[BindingInfo]) -> list[BindingInfo]:
             return [replace(b, destination=unqualify(b.destination)) if b.to == "queue" else b for b in found]
 
-        return map_result(self._broker.exchanges.bindings(self._namespace, source, local), localized)
+        return self._broker.exchanges.bindings(self._namespace, source, local).map(localized)
 
     def publish(
         self,

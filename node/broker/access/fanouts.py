@@ -18,7 +18,7 @@ from node.broker.access.services import Services
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound
 from plait.wire.exchanges import PREDECLARED
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 DEAD_LETTER = "dead_letter"
 """The attribute of a binding that names the queue for its copies while the bound queue does not exist."""

@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.consumer_groups import GroupAssignment
-from node.broker.requests import map_result
 from node.broker.results import GroupInfo, GroupSummary
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionOffsets:
@@ -69,7 +68,7 @@ class SessionGroups:
             is_shared = guard.names.has(group.name) and guard.may_share("read", group.name)
             return is_shared and all(guard.may(topic, "read") for topic in group.topics)
 
-        return guard.localized(map_result(self._broker.groups.names(), lambda found: [*filter(is_visible, found)]))
+        return guard.localized(self._broker.groups.names().map(lambda found: [*filter(is_visible, found)]))
 
     def describe(self, group: str) -> Promise[GroupInfo]:
         def check(found: GroupInfo) -> GroupInfo:
@@ -77,7 +76,7 @@ class SessionGroups:
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return found
 
-        return self._guard.localized(map_result(self._broker.groups.describe(self._key(group)), check))
+        return self._guard.localized(self._broker.groups.describe(self._key(group)).map(check))
 
     def _key(self, group: str) -> str:
         return self._guard.shared_key("read", "group", group)
@@ -90,4 +89,4 @@ class SessionGroups:
                 self._guard.require("read", key)
             return assigned
 
-        return self._guard.localized(map_result(promise, check))
+        return self._guard.localized(promise.map(check))

@@ -8,11 +8,10 @@ from node.broker.access.control import RIGHTS, AccessControl, Right
 from node.broker.access.localize import localize
 from node.broker.access.namespace import Namespace
 from node.broker.consumer import Attachment
-from node.broker.requests import map_result
 from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
 from plait.wire.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 NAMES_CACHED = 1_024
@@ -131,7 +130,7 @@ class Guard:
         """Return a promise of the same result with the client's names in place of keys."""
         if not (self.names.prefix or self.names.escapes):
             return promise
-        return map_result(promise, lambda result: localize(result, self.names))
+        return promise.map(lambda result: localize(result, self.names))
 
     # Revocation
 

@@ -9,11 +9,10 @@ from msgspec.structs import replace
 from cluster.consumer_groups.heartbeats import Heartbeat, MemberStatus
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
-from node.broker.requests import map_result
 from node.coordinator.group_offsets import FetchedOffsets, GroupOffset
 from node.rpc.kafka_groups import GroupDescription
 from plait.wire.errors import BadRequest, NotFound, PermissionDenied
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 REGEX_CHARACTERS_MAX = 2_000
 REGEX_MEMORY_BYTES_MAX = 256 * 1024
@@ -50,7 +49,7 @@ class SessionKafkaGroups:
                 [each for each in found.unstable if self._may_read(each[0])],
             )
 
-        return map_result(self._broker.kafka_groups.fetch(self._key(group), topic_ids), readable)
+        return self._broker.kafka_groups.fetch(self._key(group), topic_ids).map(readable)
 
     def delete(self, group: str, partitions: dict[int, list[int]]) -> Promise[list[int]]:
         topics = [(topic_id, self.require_topic(topic_id), numbers) for topic_id, numbers in partitions.items()]
@@ -69,7 +68,7 @@ class SessionKafkaGroups:
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return found
 
-        return map_result(self._broker.kafka_groups.describe(self._key(group)), check)
+        return self._broker.kafka_groups.describe(self._key(group)).map(check)
 
     def _key(self, group: str) -> str:
         return self._guard.shared_key("read", "group", group)

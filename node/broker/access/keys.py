@@ -15,9 +15,9 @@ from node.broker.access.control import RIGHTS, Right
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.keys import KeyState
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.strings.operations import Operation, Outcomes
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionKeys:
@@ -93,7 +93,7 @@ class SessionKeys:
         topic = self._guard.catalogue.topic(key)
         if topic is None or topic.topic_id != topic_id:
             refreshed = spawn_request(self._broker.tasks, "keys-refresh", self.refresh())
-            return map_result(refreshed, lambda _: False)  # waits until the other nodes know too
+            return refreshed.map(lambda _: False)  # waits until the other nodes know too
         self._guard.log("delete", key)
         return self._broker.keys.delete_topic(topic)
 

@@ -21,8 +21,8 @@ from node.routing.publish_forwarder import FlowControl
 from node.rpc.dedup import Originals
 from plait.wire.errors import PlaitError
 from plait.wire.pinning import parse_pinned
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise, rejected
 
 
 class SessionPublisher:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from cluster.admission.limit_log import COUNTED, LimitLog
+from cluster.admission.limit_log import LimitLog
 from cluster.model.names import check_namespace
 from plait.wire.errors import PlaitError
 from plait.wire.names import ESCAPE, collides
@@ -91,9 +91,9 @@ class Namespace:
 
         Every error for a client passes here, so this also records the limits that no partition has recorded.
         """
-        if self._limits is not None and COUNTED not in error.details:
+        if self._limits is not None and not error.counted:
             self._limits.refused(error)
-        details = {key: self._encodable(value) for key, value in error.details.items() if key != COUNTED}
+        details = {key: self._encodable(value) for key, value in error.details.items() if key != "counted"}
         return type(error)(self.text(error.message), **details)
 
     def _encodable(self, value: Any) -> Any:

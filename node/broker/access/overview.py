@@ -8,9 +8,9 @@ from node.broker.access.control import RIGHTS
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.overview_results import ConnectionInfo, Destination, Overview, Stuck
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.monitoring.totals import in_slices
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionOverview:
@@ -37,7 +37,7 @@ class SessionOverview:
         def visible(found: list[ConnectionInfo]) -> list[ConnectionInfo]:
             return found if guard.unrestricted else [each for each in found if each.user == guard.user]
 
-        return map_result(self._broker.overview.connections(), visible)
+        return self._broker.overview.connections().map(visible)
 
     async def _visible(self) -> Overview:
         guard, names, clock = self._guard, self._guard.names, self._broker.overview.clock

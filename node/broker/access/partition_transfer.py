@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.partition.exporter import ExportedPage
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionTransfers:

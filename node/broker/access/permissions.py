@@ -17,8 +17,8 @@ from node.metadata.service import Metadata
 from plait.wire.errors import BadRequest, InUse, NameInvalid, NotFound
 from plait.wire.names import ESCAPE
 from plait.wire.reply_queues import REPLY_PREFIX
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 NAMES_SHOWN = 5
 """Maximum names that an error lists."""

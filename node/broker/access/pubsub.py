@@ -10,9 +10,8 @@ from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.glob import compile_glob
 from node.broker.pubsub import Deliver, SubscriptionKind, check_name
-from node.broker.requests import map_result
 from plait.wire.errors import LimitReached
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 SUBSCRIPTIONS_MAX = 1_000_000
 """Maximum subscriptions of each kind that one client may have."""
@@ -76,14 +75,13 @@ class SessionPubSub:
         """List the channels with subscribers that match a pattern and on which the user has a right."""
         check_name(pattern)
         matches = compile_glob(pattern).fullmatch
-        return map_result(self.count(kind, None), lambda counts: sorted(filter(matches, counts)))
+        return self.count(kind, None).map(lambda counts: sorted(filter(matches, counts)))
 
     def count(self, kind: SubscriptionKind, names: Sequence[bytes] | None) -> Promise[Counter[bytes]]:
         """Count subscribers by name, leaving out the names on which the user has no right."""
         self._guard.require_login()
-        return map_result(
-            self._pubsub.count(self._guard.names.name, kind, names),
-            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *RIGHTS)}),
+        return self._pubsub.count(self._guard.names.name, kind, names).map(
+            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *RIGHTS)})
         )
 
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:

@@ -38,8 +38,8 @@ from node.broker.transactional_producers import TransactionalProducers
 from node.broker.transactions import BrokerTransactions
 from node.broker.users import UserAdmin
 from plait.wire.batch import BatchLimits
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 

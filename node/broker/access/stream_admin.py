@@ -14,7 +14,7 @@ from node.state.handlers.stream_references import References as References
 from node.state.stream_idempotence import DURATION_S_MAX as DURATION_S_MAX
 from node.state.stream_idempotence import SIZE_MAX as SIZE_MAX
 from node.state.stream_idempotence import IdempotenceInfo
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionStreamAdmin:

@@ -6,10 +6,9 @@ from collections.abc import Sequence
 
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
-from node.broker.requests import map_result
 from node.broker.streams import Append, Page, StreamInfo, Trim, may_exhaust_ids
 from node.rpc.streams import DeleteEntriesRpc, DescribeStreamRpc, ReadStreamRpc, SetStreamIdRpc, TrimStreamRpc
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionStreams:
@@ -33,7 +32,7 @@ class SessionStreams:
 
         request = ReadStreamRpc(first_id, last_id, count, reverse, wait_ms)
         page = self._broker.streams.call(self._guard.key("read", name), request)
-        return map_result(page, authorize) if wait_ms else page
+        return page.map(authorize) if wait_ms else page
 
     def describe(self, name: str, with_entries: bool = True) -> Promise[StreamInfo]:
         key = self._guard.key("read", name) if with_entries else self._guard.visible_key(name)

@@ -9,7 +9,7 @@ from node.broker.access.services import Services
 from node.broker.topic_logs import FetchOptions, PartitionFetch
 from node.partition.fetch import Located
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionLogs:

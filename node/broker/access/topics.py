@@ -15,7 +15,6 @@ from node.broker.access.dead_letter_router import exchange_leads_to
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.filtered_fetch import FetchFrom
-from node.broker.requests import map_result
 from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo
 from node.broker.subscriptions import describe_subscription
 from node.coordinator.seek_watchers import Position
@@ -23,7 +22,7 @@ from node.partition.fetch import Fetched
 from node.state.redrive import RedriveSpec
 from plait.wire.filters import Filter
 from plait.wire.reply_queues import REPLY_QUEUE_SETTINGS, reply_queue_owner
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class SessionAdmin:
@@ -81,7 +80,7 @@ class SessionAdmin:
             return guard.names.has(key) and guard.is_granted(key, *RIGHTS)
 
         listed = self._broker.admin.names(kind, after_id, is_visible)  # so that a page is empty only at the end
-        return guard.localized(map_result(listed, lambda found: [each for each in found if is_visible(each.name)]))
+        return guard.localized(listed.map(lambda found: [each for each in found if is_visible(each.name)]))
 
     def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
         return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name)))

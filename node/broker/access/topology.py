@@ -14,7 +14,7 @@ from node.broker.access.control import RIGHTS, Right
 from node.broker.access.guard import Guard
 from node.broker.access.services import Services
 from node.broker.topology import Endpoint
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,12 +13,12 @@ from typing import TypeVar
 from cluster.transactions.table import ABORTED, COMMITTED, STATES, Decision, ProducerEpoch
 from node.broker.access.guard import NAMES_CACHED, Guard
 from node.broker.access.services import Services
-from node.broker.requests import map_result, spawn_request
+from node.broker.requests import spawn_request
 from node.broker.results import TransactionInfo
 from node.broker.transactions import TransactionKey
 from node.delivery.subscription import Settled
 from plait.wire.errors import NotFound
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ class SessionTransactions:
         begun = self._after_check(
             name, lambda: self._broker.transactions.begin(name, timeout_ms, self._guard.user), is_begin=True
         )
-        return map_result(begun, remember)
+        return begun.map(remember)
 
     def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> Promise[None]:
         """Add partitions to publish to or acknowledge in. Those requests check the specific right."""
@@ -89,11 +89,11 @@ class SessionTransactions:
         def visible(found: list[TransactionInfo]) -> list[TransactionInfo]:
             return [each for each in found if guard.names.has(each.name) and self._may_use(each)]
 
-        return guard.localized(map_result(self._broker.transactions.names(), visible))
+        return guard.localized(self._broker.transactions.names().map(visible))
 
     def describe(self, name: str) -> Promise[TransactionInfo]:
         described = self._broker.transactions.describe(self._name(name))
-        return self._guard.localized(map_result(described, self._require))
+        return self._guard.localized(described.map(self._require))
 
     def _name(self, name: str) -> str:
         return self._guard.shared_key("write", "transaction", name)

@@ -7,7 +7,9 @@ from typing import Any
 from node.delivery.discard_counts import DEAD_LETTER_CYCLE, DEAD_LETTER_UNROUTABLE, DEAD_LETTER_UNSET
 from node.delivery.history import DISCARDED
 from node.delivery.record_state import DELIVERIES
+from node.records.entries import Command
 from node.state.dead_letter_outbox import VIA_EXCHANGE
+from node.state.handlers.declaration import ENTRY_RANGES_MAX, command
 from node.state.handlers.interface import State
 from node.state.routed_dead_letters import OutboxEntry, Route, RoutedRange
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
@@ -16,12 +18,14 @@ DISCARD_RUNS_MAX = 100
 """Maximum offset ranges of pending dead letters discarded per command once the dead-letter queue is unset."""
 
 
+@command(Command.SET_DEAD_LETTER_TARGET, since=5)
 def set_target(
-    state: State, _: int, log_time_ms: int, queue: str, version: int = 0, requeue: bool = False
+    state: State, _: int, log_time_ms: int, queue: str, version: int = 0, requeue: bool = False, /
 ) -> None:
     """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters.
 
-    With `requeue`, those that reached `max_deliveries` become deliverable again instead.
+    With `requeue` (level 6), those that reached `max_deliveries` become deliverable again instead. `version` is
+    the catalogue's, and also covers an accompanying CONFIGURE.
     """
     state.outbox.set_target(queue, version)
     shared, budget = state.shared.get(QUEUE_SUBSCRIPTION), DISCARD_RUNS_MAX
@@ -35,13 +39,16 @@ def set_target(
             shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
-def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int) -> None:
+@command(Command.DEAD_LETTERED)
+def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
+    """Confirm that the head of the outbox reached the dead-letter queue."""
     if state.outbox.complete(first, last):
         queue = state.outbox.target.queue.removeprefix(VIA_EXCHANGE)
         state.shared[subscription].finish_dead_letters(first, last, queue=queue)
 
 
-def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int) -> None:
+@command(Command.DROP_DEAD_LETTER_CYCLE, since=5)
+def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
     reason = DISCARDED + state.outbox.head().reason if state.outbox.has_head else 0
     if state.outbox.complete(first, last, sent=False):
@@ -49,10 +56,14 @@ def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first:
         shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, reason)
 
 
+@command(Command.ROUTE_DEAD_LETTERS, since=6, cost=ENTRY_RANGES_MAX)
 def route(
-    state: State, _: int, log_time_ms: int, settings: list[Any], choices: list[list[Any]], deleted: list[int]
+    state: State, _: int, log_time_ms: int, settings: list[Any], choices: list[list[Any]], deleted: list[int], /
 ) -> None:
-    """Record the targets that the leader chose for the head of the outbox, and discard what has none."""
+    """Record the targets that the leader chose for the head of the outbox, and discard what has none.
+
+    `settings` is a `Route`, and each choice is [first, last, target Raft groups, is a cycle].
+    """
     outbox, ranges = state.outbox, []
     if outbox.target.queue != VIA_EXCHANGE:
         return
@@ -70,10 +81,15 @@ def route(
         outbox.routed.sequences.pop(target, None)
 
 
+@command(Command.DEAD_LETTERS_ROUTED, since=6)
 def routed(
-    state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None
+    state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None, /
 ) -> int:
-    """Confirm a routed batch for one target. Return how many records have now reached all their targets."""
+    """Confirm a routed batch for one target. Return how many records have now reached all their targets.
+
+    An empty `queue` says that the target was deleted. `part` (level 7) is [sequence, records], and confirms only
+    the first records.
+    """
     moved = 0
     for each in state.outbox.routed.complete(target, number, stored=bool(queue), part=part):
         if each.stored:

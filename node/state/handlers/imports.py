@@ -14,9 +14,11 @@ from cluster.model.time_shift import TimeShift
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, Rules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
 from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
 from node.state.dead_letter_outbox import Outbox
 from node.state.dedup import DedupTable
 from node.state.forward_dedup import ForwardDedupTable
+from node.state.handlers.declaration import command
 from node.state.handlers.interface import State
 from node.state.import_progress import ImportProgress
 from node.state.producers import ProducerTable
@@ -72,14 +74,18 @@ def decoder_of(state: Importable) -> SnapshotDecoder:
     return decoder
 
 
-def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int) -> None:
+@command(Command.IMPORT_BEGIN, since=6)
+def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int, /) -> None:
+    """Begin an import. Batches up to `finish` keep their exported offsets."""
     state.imported = ImportProgress(export_id, snapshot_bytes, is_active=True)
 
 
-def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes) -> None:
+@command(Command.IMPORT_CHUNK, since=6)
+def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> None:
     state.imported.chunks.append(chunk)
 
 
+@command(Command.IMPORT_FINISH, since=6)
 def finish(state: Importable, _: int, log_time_ms: int) -> None:
     """Replace the state with the imported one, except for what follows this cluster's catalogue."""
     imported = run_steps(decoder_of(state).steps())

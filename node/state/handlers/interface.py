@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from node.delivery.discard_counts import DiscardCounts
@@ -15,6 +16,8 @@ from node.state.stream import StreamState
 from node.state.stream_groups import StreamGroups
 from node.state.subscriptions import TopicSubscription
 from node.state.transactions import Transactions
+
+Ranges = Sequence[Sequence[int]]
 
 
 class State(Protocol):

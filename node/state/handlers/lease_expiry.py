@@ -10,14 +10,19 @@ from typing import Any
 from node.delivery.lease_owners import connection_of
 from node.delivery.record_state import Loss
 from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
+from node.state.handlers.declaration import budget_cost, command
 from node.state.handlers.interface import State
 
 
+@command(Command.DUE, step=Command.DUE_STEP)
 def due(state: State, _: int, log_time_ms: int) -> None:
+    """Process lease timeouts, ended delays and expired TTLs."""
     for shared in state.shared.values():
         shared.due(log_time_ms)
 
 
+@command(Command.DUE_STEP, since=5, cost=budget_cost)
 def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
@@ -25,13 +30,16 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     return runs <= 0
 
 
-def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str) -> None:
+@command(Command.CONSUMER_GONE, step=Command.CONSUMER_GONE_STEP)
+def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> None:
+    """Requeue the consumer's records in every subscription."""
     state.usage.detach(log_time_ms, consumer)
     for shared in state.shared.values():
         shared.consumer_gone(log_time_ms, consumer)
 
 
-def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, *step: Any) -> bool:
+@command(Command.CONSUMER_GONE_STEP, since=5, cost=budget_cost)
+def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     state.usage.detach(log_time_ms, consumer)
     for shared in _in_order(state):
@@ -39,7 +47,9 @@ def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, *s
     return runs <= 0
 
 
-def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int) -> None:
+@command(Command.NODE_RESTARTED, step=Command.NODE_RESTARTED_STEP)
+def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int, /) -> None:
+    """Requeue the records that were leased through the node's earlier incarnations."""
     for shared in state.shared.values():
         for consumer in shared.window.leases.connected():
             if _is_stale(consumer, node, incarnation):
@@ -48,7 +58,10 @@ def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnatio
         state.usage.detach(log_time_ms, consumer)
 
 
-def node_restarted_step(state: State, _: int, log_time_ms: int, node: int, incarnation: int, *step: Any) -> bool:
+@command(Command.NODE_RESTARTED_STEP, since=5, cost=budget_cost)
+def node_restarted_step(
+    state: State, _: int, log_time_ms: int, node: int, incarnation: int, /, *step: Any
+) -> bool:
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
         for consumer in shared.window.leases.connected():
@@ -61,7 +74,7 @@ def node_restarted_step(state: State, _: int, log_time_ms: int, node: int, incar
 
 
 def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
-    """Decode a command's last arguments: how the leases ended (absent in old entries) and the work limit."""
+    """Decode a command's last arguments: how the leases ended (absent before level 6) and the work limit."""
     return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
 
 

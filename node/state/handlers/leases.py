@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from node.delivery import claim, visibility
 from node.delivery.discard_counts import UNDECODABLE
 from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Settled
-from node.state.handlers.interface import State
+from node.records.entries import Command
+from node.state.handlers.declaration import ENTRY_RANGES_MAX, Costs, command
+from node.state.handlers.interface import Ranges, State
 
 
+def _lease_cost(costs: Costs, subscription: str, consumer: str, lease_ms: int, ranges: Ranges, *_: object) -> int:
+    return sum([costs(subscription, first, last) for first, last in ranges])
+
+
+@command(Command.LEASE, cost=_lease_cost)
 def lease(
     state: State,
     lease_id: int,
@@ -17,11 +26,15 @@ def lease(
     subscription: str,
     consumer: str,
     lease_ms: int,
-    ranges: list[list[int]],
+    ranges: Ranges,
     whole_groups: bool = False,
     large: bool = False,
+    /,
 ) -> tuple[int, list[tuple[int, int, int]]]:
-    """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges."""
+    """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges.
+
+    `whole_groups` (level 6) allows several records of a message group.
+    """
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
@@ -32,6 +45,7 @@ def lease(
     return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
 
 
+@command(Command.CLAIM, since=5, cost=ENTRY_RANGES_MAX)
 def claim_idle(
     state: State,
     lease_id: int,
@@ -39,12 +53,13 @@ def claim_idle(
     subscription: str,
     consumer: str,
     lease_ms: int,
-    ranges: list[list[int]],
+    ranges: Ranges,
     idle_ms: int,
     limit: int,
     count_delivery: bool,
+    /,
 ) -> tuple[int, list[tuple[int, int, int]]]:
-    """Take over other consumers' idle leases. Return the new lease id and (first, last, delivery count) ranges."""
+    """Take over other consumers' idle leases, and return as `lease` does. Empty ranges match any record."""
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
@@ -53,6 +68,7 @@ def claim_idle(
     )
 
 
+@command(Command.MAKE_DURABLE, since=5, cost=_lease_cost)
 def make_durable(
     state: State,
     _: int,
@@ -60,19 +76,25 @@ def make_durable(
     subscription: str,
     consumer: str,
     lease_ms: int,
-    ranges: list[list[int]],
+    ranges: Ranges,
     lease_id: int,
     leased_ms: int,
+    /,
 ) -> None:
+    """Replicate a soft lease, which only the leader knew."""
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
-def ack(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+@command(Command.ACK, settles=True)
+def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     shared = state.shared.get(subscription)
     return shared.ack(log_time_ms, items) if shared else _all_lost(items)
 
 
-def ack_delivered(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+@command(Command.ACK_DELIVERED, since=6, settles=True)
+def ack_delivered(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
+) -> Settled:
     """Acknowledge records whatever became of their leases. Those that are being moved or are locked stay."""
     shared = state.shared.get(subscription)
     if shared is None:
@@ -88,39 +110,50 @@ def ack_delivered(state: State, _: int, log_time_ms: int, subscription: str, ite
     return Settled(count, [])
 
 
-def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+@command(Command.ACK_SOFT, since=5, settles=True)
+def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
+    """Acknowledge records that were delivered under soft leases."""
     return state.shared[subscription].ack_soft(log_time_ms, items)
 
 
+@command(Command.RETURN, settles=True)
 def return_(
-    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], delay_ms: int
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], delay_ms: int, /
 ) -> Settled:
+    """Requeue leased records."""
     shared = state.shared.get(subscription)
     return shared.return_(log_time_ms, items, delay_ms) if shared else _all_lost(items)
 
 
-def release(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+@command(Command.RELEASE, since=6, settles=True)
+def release(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
+    """Requeue leased records without counting the delivery."""
     shared = state.shared.get(subscription)
     return shared.return_(log_time_ms, items, count_delivery=False) if shared else _all_lost(items)
 
 
+@command(Command.EXTEND, settles=True)
 def extend(
-    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], lease_ms: int
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], lease_ms: int, /
 ) -> Settled:
     shared = state.shared.get(subscription)
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 
 
+@command(Command.SET_VISIBILITY, since=7, settles=True)
 def set_visibility(
-    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], hidden_ms: int
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /
 ) -> Settled:
+    """Like `extend`, or `return_` for 0, but also after the leases have ended."""
     shared = state.shared.get(subscription)
     return visibility.set_visibility(shared, log_time_ms, items, hidden_ms) if shared else _all_lost(items)
 
 
+@command(Command.REJECT, since=4, settles=True)
 def reject(
-    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], error: str = ""
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], error: str = "", /
 ) -> Settled:
+    """Dead-letter or discard records that their consumer rejected. `error` needs level 6."""
     shared = state.shared.get(subscription)
     if shared is None:
         return _all_lost(items)
@@ -129,11 +162,15 @@ def reject(
     return settled
 
 
-def drop_undecodable(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> None:
+@command(Command.DROP_UNDECODABLE, since=6)
+def drop_undecodable(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
+) -> None:
+    """Like `ack`, but count the records as discarded."""
     shared = state.shared.get(subscription)
     if shared is not None:
         shared.dropped_now[UNDECODABLE] += shared.ack(log_time_ms, items).records
 
 
-def _all_lost(items: list[LeaseItem]) -> Settled:
+def _all_lost(items: Sequence[LeaseItem]) -> Settled:
     return Settled(0, [(first, last) for _, first, last in items])

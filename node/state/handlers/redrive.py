@@ -6,14 +6,17 @@ from typing import Any
 
 from node.delivery import redrive_locks
 from node.delivery.record_state import DEAD_LETTER_PENDING
+from node.records.entries import Command
+from node.state.handlers.declaration import ENTRY_RANGES_MAX, command
 from node.state.handlers.interface import State
 from node.state.redrive import NO_SUBSCRIPTION, ORIGINAL_REMOVED, RedriveSpec
 from node.structures.ranges import Range
 from plait.wire.errors import InUse, Overloaded, PlaitError, Unavailable
 
 
-def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: list[Any]) -> int | PlaitError:
-    """Start a redrive and return its record limit. A retry with the same token changes nothing."""
+@command(Command.REDRIVE, since=5)
+def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: list[Any], /) -> int | PlaitError:
+    """Start a redrive from a `RedriveSpec`, and return its limit. A retry with its token changes nothing."""
     last, request = state.redrive, RedriveSpec(*fields)
     if last.number and last.spec.token == request.token:
         return last.spec.limit
@@ -26,6 +29,7 @@ def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: l
     return state.redrive.spec.limit
 
 
+@command(Command.REDRIVE_STEP, since=5, cost=ENTRY_RANGES_MAX)
 def redrive_step(
     state: State,
     _: int,
@@ -36,6 +40,7 @@ def redrive_step(
     until: int,
     picks: list[tuple[str, list[Range]]],
     stayed: list[tuple[str, int]],
+    /,
 ) -> None:
     """Advance the redrive's scan to `until`, and queue the records in `picks` for sending. Retries are ignored."""
     redrive, shared = state.redrive, state.shared[subscription]
@@ -54,8 +59,9 @@ def redrive_step(
     redrive.clear_if_finished()
 
 
+@command(Command.REDRIVEN, since=5)
 def redriven(
-    state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, first: int, last: int
+    state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, first: int, last: int, /
 ) -> None:
     """Remove records from this queue once the redrive's target has stored them."""
     if state.redrive.number == number and state.redrive.confirm(target, first, last):
@@ -63,6 +69,7 @@ def redriven(
         state.redrive.clear_if_finished()
 
 
+@command(Command.REDELIVER, since=6, cost=ENTRY_RANGES_MAX)
 def redeliver(
     state: State,
     _: int,
@@ -72,6 +79,7 @@ def redeliver(
     step: list[int],
     offsets: list[int],
     large: bool = False,
+    /,
 ) -> list[list[Any]] | PlaitError:
     """Make a topic's subscription deliver the originals of dead letters again, and return the refusals.
 
@@ -101,6 +109,7 @@ def redeliver(
     return refusals
 
 
+@command(Command.REDELIVERED, since=6, cost=ENTRY_RANGES_MAX)
 def redelivered(
     state: State,
     _: int,
@@ -111,6 +120,7 @@ def redelivered(
     first: int,
     last: int,
     refusals: list[tuple[int, str]],
+    /,
 ) -> None:
     """Remove the records that a topic's subscription took back from this queue, and unlock those it refused."""
     redrive, shared = state.redrive, state.shared[subscription]
@@ -122,7 +132,8 @@ def redelivered(
         redrive.clear_if_finished()
 
 
-def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str) -> bool:
+@command(Command.REDRIVE_STOP, since=5)
+def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str, /) -> bool:
     """Stop the redrive and unlock a chunk of its unsent records. Return True when none are left.
 
     Records that may already have been sent are still moved.
@@ -134,7 +145,8 @@ def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str) -> b
     return not cancelled
 
 
-def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str) -> None:
+@command(Command.REDRIVE_BACK, since=5)
+def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, /) -> None:
     """Requeue a chunk of the records that a redrive cannot move because their target was deleted."""
     if state.redrive.number == number:
         for first, last in state.redrive.cancel_target(target):
@@ -142,7 +154,8 @@ def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, numb
         state.redrive.clear_if_finished()
 
 
-def redrive_passed(state: State, _: int, log_time_ms: int, subscription: str, number: int) -> None:
+@command(Command.REDRIVE_PASSED, since=5)
+def redrive_passed(state: State, _: int, log_time_ms: int, subscription: str, number: int, /) -> None:
     """Record that the rest of redrive `number`'s message limit was handed to the next partition."""
     if state.redrive.number == number:
         state.redrive.passed_on = True

@@ -12,6 +12,8 @@ from enum import IntEnum
 from itertools import islice
 from typing import Any
 
+from node.records.entries import Command
+from node.state.handlers.declaration import ENTRY_RANGES_MAX, command
 from node.state.handlers.interface import State
 from node.state.pending_entries import PendingEntry
 from node.state.stream_groups import (
@@ -100,6 +102,7 @@ class _Call:
         self.state.stream_groups.version += 1
 
 
+@command(Command.STREAM_GROUP, since=6, cost=ENTRY_RANGES_MAX // 10)
 def apply(
     state: State,
     _: int,
@@ -109,7 +112,9 @@ def apply(
     name: bytes,
     arguments: list[Any],
     limits: Sequence[int] = (),
+    /,
 ) -> list[Any]:
+    """Apply an `Operation`. Its cost depends on the pending entries, and is usually small."""
     if operation not in _OPERATIONS:
         raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")
     results, request_id = state.stream_groups.results, (request[0], request[1])

@@ -11,7 +11,9 @@ from enum import IntEnum
 from itertools import filterfalse, groupby, islice
 from typing import Any, NamedTuple
 
+from node.records.entries import Command
 from node.records.stream_ids import Trim
+from node.state.handlers.declaration import command
 from node.state.handlers.interface import State
 from node.structures.ranges import Range, count, subtract
 
@@ -51,8 +53,9 @@ class TrimStep(NamedTuple):
     following: TrimPosition | None
 
 
+@command(Command.STREAM_DELETE_REFERENCES, since=6)
 def delete(
-    state: State, _: int, now_ms: int, request: Sequence[int], ref: int, group: bytes | None, entries: list[Any]
+    state: State, _: int, now_ms: int, request: Sequence[int], ref: int, group: bytes | None, entries: list[Any], /
 ) -> list[int] | None:
     """Delete entries, given as [ID, offset or None]. With `group`, ack them first, and skip those not pending.
 
@@ -108,8 +111,9 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
     return TrimStep(ranges, pending, following)
 
 
+@command(Command.STREAM_TRIM_REFERENCES, since=6)
 def trim(
-    state: State, _: int, now_ms: int, fields: list[Any], position: Sequence[int], end: int, read_id: int
+    state: State, _: int, now_ms: int, fields: list[Any], position: Sequence[int], end: int, read_id: int, /
 ) -> tuple[int, TrimPosition | None]:
     """Apply one step of a trim. The leader chose `end` for groups that had all read up to `read_id`.
 

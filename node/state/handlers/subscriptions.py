@@ -7,17 +7,22 @@ from typing import Any
 from node.delivery.discard_counts import DEAD_LETTER_UNSET, SEEK, skipped_by_seek
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
 from node.state.handlers.dead_letters import DISCARD_RUNS_MAX
+from node.state.handlers.declaration import ENTRY_RANGES_MAX, command
 from node.state.handlers.interface import State
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 
 
-def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int) -> None:
+@command(Command.SUBSCRIBE)
+def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int, /) -> None:
+    """Create a shared subscription without a catalogue id."""
     if subscription not in state.shared:
         state.shared[subscription] = SharedSubscription(max(offset, state.start_offset))
         state.transactions.reset_subscription(subscription)
 
 
+@command(Command.CREATE_SUBSCRIPTION, since=5)
 def create(
     state: State,
     _: int,
@@ -27,6 +32,7 @@ def create(
     offset: int,
     rules: list[Any],
     has_filter: bool,
+    /,
 ) -> bool:
     """Create a subscription, replacing an older one of the same name. Return whether it was created."""
     subscription = state.topic_subscriptions.get(name)
@@ -43,6 +49,7 @@ def create(
     return True
 
 
+@command(Command.CONFIGURE_SUBSCRIPTION, since=6)
 def configure(
     state: State,
     _: int,
@@ -52,8 +59,12 @@ def configure(
     rules: list[Any],
     queue: str,
     version: int,
+    /,
 ) -> None:
-    """Apply changed settings. Without a dead-letter queue, each call discards some pending dead letters."""
+    """Apply settings, unless they are older than the current ones.
+
+    Without a dead-letter queue, each call discards some pending dead letters.
+    """
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return
@@ -67,7 +78,9 @@ def configure(
         shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
-def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: int) -> bool:
+@command(Command.DELETE_SUBSCRIPTION, since=5)
+def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, /) -> bool:
+    """Delete a subscription, unless a newer one has its name."""
     subscription = state.topic_subscriptions.get(name)
     if subscription is None or subscription.subscription_id > subscription_id:
         return False
@@ -77,7 +90,9 @@ def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: i
     return True
 
 
-def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int) -> int | None:
+@command(Command.SEEK, since=5)
+def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int, /) -> int | None:
+    """Restart a subscription at an offset."""
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return None
@@ -89,6 +104,7 @@ def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int
     return at
 
 
+@command(Command.FILTER, since=5, cost=ENTRY_RANGES_MAX)
 def apply_filter(
     state: State,
     _: int,
@@ -98,7 +114,9 @@ def apply_filter(
     first: int,
     end: int,
     unmatched: list[list[int]],
+    /,
 ) -> bool:
+    """Mark [first, end) as filtered, and drop the ranges that do not match."""
     subscription = _find(state, name, subscription_id)
     if subscription is None or subscription.filtered_until != first:
         return False  # a seek or trim happened after the leader scanned these records
@@ -109,6 +127,7 @@ def apply_filter(
     return True
 
 
+@command(Command.TOPIC_DEAD_LETTERED, since=5)
 def dead_lettered(
     state: State,
     _: int,
@@ -118,7 +137,9 @@ def dead_lettered(
     first: int,
     last: int,
     epoch: int | None = None,
+    /,
 ) -> bool:
+    """Confirm that the head of a subscription's outbox was stored. `epoch` (level 6) is the batch's."""
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return False

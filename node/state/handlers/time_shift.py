@@ -13,6 +13,8 @@ from cluster.model.time_shift import TimeShift
 from node.delivery.history import History
 from node.delivery.record_state import NEVER_MS
 from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
+from node.state.handlers.declaration import command
 from node.state.handlers.interface import State
 from node.state.stream import StreamMarks
 from node.state.stream_groups import StreamGroup
@@ -29,14 +31,18 @@ class Shiftable(State, Protocol):
     stream_marks: StreamMarks
 
 
-def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int) -> None:
+@command(Command.REWIND_TIME, since=7)
+def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
+    """Move the log time back, with the times that were stored since."""
     if not state.is_queue and state.next_offset:  # implicit stream IDs follow the log time, and must keep rising
         state.stream_marks.last_id = state.stream.last_id
     state.rewound = TimeShift.rewind(log_time_ms, to_ms)
     _shift(state, state.rewound)
 
 
+@command(Command.UNDO_REWIND, since=7)
 def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
+    """Move the log time and the stored times forward by the size of the last rewind."""
     if state.rewound is not None:
         _shift(state, TimeShift(state.rewound.since_ms, -state.rewound.by_ms))
     state.rewound = None

@@ -12,7 +12,7 @@ VALUES = [b"first", b"second", b"third"]
 SECOND_BATCH_TIMES_OUT = """
 from gateways.kafka.produce import _Produce
 from plait.wire.errors import OutcomeUnknown
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 publish, held = _Produce._publish, Promise()
 

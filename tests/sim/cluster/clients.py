@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from plait.wire.errors import NotLeader, OutcomeUnknown, Overloaded, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.sim.cluster.checkers import Operation
 from tests.sim.cluster.member import Member
 

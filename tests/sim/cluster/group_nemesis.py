@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.sim.cluster.checkers import GroupChecker, Operation, has_durably
 from tests.sim.cluster.nemesis import Nemesis
 from tests.sim.cluster.plan import PlannedFault

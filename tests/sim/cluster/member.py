@@ -7,7 +7,7 @@ from collections.abc import Callable
 from plait.wire.errors import NotLeader, OutcomeUnknown
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 from tests.sim.cluster.checkers import GroupChecker
 from tests.sim.cluster.machine import ChainMachine, encode

@@ -9,7 +9,8 @@ from plait.wire.errors import PlaitError
 from replication.machine.interface import Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.messages import Message, VoteRequest, VoteResponse
-from replication.raft.settings import NS_PER_MS, RaftSettings
+from replication.raft.settings import RaftSettings
+from replication.runtime.environment import NS_PER_MS
 from tests.sim.raft import words
 from tests.sim.raft.replica import Replica
 from tests.sim.raft.scripted import ALL_ENTRIES, Scripted, Which

@@ -14,7 +14,8 @@ from random import Random
 from replication.machine.interface import Entry
 from replication.raft.messages import Message, SnapshotOffer
 from replication.raft.output import RoleState
-from replication.raft.settings import NS_PER_MS, RaftSettings
+from replication.raft.settings import RaftSettings
+from replication.runtime.environment import NS_PER_MS
 from tests.sim.raft import words
 from tests.sim.raft.cluster import LOAD_BYTES, Cluster
 from tests.sim.raft.replica import Replica

@@ -11,7 +11,7 @@ import pytest
 
 from replication.raft import follower, leader
 from replication.raft.core import RaftCore
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.sampling import sampled
 from tests.sim.raft import script
 from tests.sim.raft.mutants import MUTANTS

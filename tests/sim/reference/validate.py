@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 from tests.sim.raft.run import Run
 from tests.sim.reference.model import Illegal, Model
 from tests.sim.reference.step import Rules

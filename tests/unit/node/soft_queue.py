@@ -30,8 +30,9 @@ from plait.wire.delivery import Delivery, read_delivery
 from plait.wire.errors import NotLeader
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Role, RoleChange
-from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.actor import Host
 from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise, rejected
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog
 from tests.unit.node.partition.test_settings_barrier import SlowGroup
@@ -45,7 +46,7 @@ COMMITS = 200
 """Upper bound on the commits before a partition stops proposing."""
 
 
-class ManualClock:
+class ManualClock(Clock):
     def __init__(self) -> None:
         self.now_ms = 1_000
 

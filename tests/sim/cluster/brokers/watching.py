@@ -26,7 +26,6 @@ from node.delivery.overflow import dead_letter_oldest, drop_oldest, evict
 from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.lease_selector import LeaseSelector
@@ -38,6 +37,7 @@ from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, d
 from node.records.rewrite import shrink_entry
 from node.state.compaction import unpack_ranges
 from node.state.forward_dedup import NO_FORWARD_ID
+from node.state.handlers.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, subtract
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import PlaitError

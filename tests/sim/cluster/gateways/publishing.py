@@ -12,7 +12,7 @@ from node.partition.publish import Published
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import Closed, PlaitError
 from plait.wire.queue_arguments import parse_declaration
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.sim.cluster.gateways.workload import (
     ACKNOWLEDGED,
     POLL_S,

@@ -15,7 +15,7 @@ from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.builder import Headers
 from plait.wire.errors import PlaitError
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.sim.cluster.brokers.process import BrokerProcess
 from tests.sim.cluster.gateways.partition_log import PartitionLog
 

@@ -8,7 +8,7 @@ from gateways.common.limits import ListenerLimits
 from gateways.kafka.metrics import Counters
 from gateways.kafka.options import KafkaOptions
 from gateways.kafka.session import Session
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 class Scripted:

@@ -20,7 +20,7 @@ from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.frames import FrameReader, encode_frame
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 @dataclass

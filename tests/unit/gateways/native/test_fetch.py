@@ -9,7 +9,7 @@ from plait.wire.batch import BatchLimits
 from plait.wire.errors import NotFound
 from plait.wire.messages import Ok
 from plait.wire.subscribing import FetchMatching
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.unit.gateways.native.scripted import Asked, Fetched, ScriptedBroker, Talk, batch, errors, give
 
 ONE = batch(bytes(600))

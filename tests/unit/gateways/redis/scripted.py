@@ -6,7 +6,7 @@ from cluster.admission.limits import NodePressure
 from gateways.common.limits import ListenerLimits
 from gateways.redis.session import Context, Session
 from gateways.redis.table import Command, CommandTable, Lane
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 
 def pack(*args):

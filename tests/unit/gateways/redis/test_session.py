@@ -103,12 +103,12 @@ async def test_parsing_waits_while_a_pipeline_arrives_quickly():
     session.receive(chunk)
     arriving = [chunk] * 3
 
-    async def sleep_until(deadline_ns):
+    async def sleep_ms(duration_ms):
         assert session.node.pressure.input.unparsed_bytes == (4 - len(arriving)) * len(chunk)
         if arriving:
             session.receive(arriving.pop())
 
-    session.env.clock.sleep_until = sleep_until
+    session.env.clock.sleep_ms = sleep_ms
     test.started[0].resolve(OK)
     await session.node.tasks.spawn.call_args.args[1]()
     assert (arriving, session.node.pressure.input.unparsed_bytes) == ([], 3 * len(chunk))

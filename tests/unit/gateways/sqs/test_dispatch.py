@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from gateways.sqs.request import Params, QueueParams
 from plait.wire import errors
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.unit.gateways.sqs.scripted_dispatch import ScriptedDispatch
 
 SNS_MODEL = botocore.session.get_session().get_service_model("sns")

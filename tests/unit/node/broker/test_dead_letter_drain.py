@@ -11,7 +11,7 @@ from cluster.model.commands import CreateTopic
 from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer
 from node.broker.subscriptions import TopicSubscriptions
 from node.partition.describe import PartitionStats
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.unit.cluster.logged_catalogue import modern
 
 

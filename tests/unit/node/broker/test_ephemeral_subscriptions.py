@@ -13,7 +13,8 @@ from cluster.model.commands import Command, CreateTopic
 from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer
 from node.broker.ephemeral_subscriptions import GRACE_PERIOD_MS, EphemeralSubscriptions
 from plait.wire.errors import Unavailable
-from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise, rejected
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 from tests.unit.replication.runtime.test_actor import TrioClock
 

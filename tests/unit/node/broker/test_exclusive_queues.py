@@ -8,7 +8,8 @@ from cluster.model.commands import Command, CreateTopic, DeleteTopic, SetLivenes
 from node.broker.exclusive_queues import DELETES_MAX, DRAIN_TIMEOUT_MS, ExclusiveQueues
 from node.groups.leader_hints import LeaderHints
 from plait.wire.errors import Unavailable
-from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise, rejected
 from tests.unit.cluster.logged_catalogue import modern
 
 

@@ -9,7 +9,7 @@ from node.coordinator.offsets import CommitOffsets, OffsetStore, decode_command,
 from node.coordinator.seek_watchers import Position, SeekWatchers
 from plait.wire.errors import LimitReached, NotLeader, StaleGeneration
 from replication.machine.interface import run_steps
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 PLACE = ("billing", 7)
 

@@ -8,12 +8,13 @@ from typing import cast
 
 from cluster.transactions.table import Decision
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.transaction_coordinator import MARKER_RETRY_MS, NS_PER_MS
+from node.coordinator.transaction_coordinator import MARKER_RETRY_MS
 from plait.wire.errors import Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Role, RoleChange
-from replication.runtime.actor import Host, Promise
-from replication.runtime.environment import Clock
+from replication.runtime.actor import Host
+from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.promise import Promise
 from tests.unit.node.partition.test_settings_barrier import SlowGroup
 
 

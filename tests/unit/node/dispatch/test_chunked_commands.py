@@ -11,7 +11,6 @@ from node.delivery.attributes import RecordAttributes
 from node.delivery.snapshot import snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import (
-    ENTRY_RANGES_MAX,
     FIRST_STEP_RUNS,
     STEPS_PER_ROUND_MAX,
     QueuedCommand,
@@ -20,6 +19,7 @@ from node.dispatch.command_chunks import (
     pack_entries,
 )
 from node.records.entries import Command, decode_commands, encode_commands
+from node.state.handlers.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import normalize
 from node.structures.run_map import BLOCK_BOUNDARIES_MAX

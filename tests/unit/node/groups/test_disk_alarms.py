@@ -12,7 +12,7 @@ from node.groups.disk_alarms import REPORT_TIMEOUT_MS, DiskAlarms
 from plait.wire.errors import BadRequest, Unavailable
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 
 MS = 1_000_000
 

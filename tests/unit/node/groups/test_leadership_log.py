@@ -7,9 +7,10 @@ from typing import cast
 
 from structlog.testing import capture_logs
 
-from node.groups.leadership_log import NS_PER_MS, REPORT_MS, LeadershipLog
+from node.groups.leadership_log import REPORT_MS, LeadershipLog
 from replication.group.driver import Group
 from replication.machine.interface import Role, RoleChange
+from replication.runtime.environment import NS_PER_MS
 
 
 @dataclass

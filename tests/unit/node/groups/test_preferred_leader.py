@@ -14,7 +14,8 @@ from node.groups.preferred_leader import BALANCE_INTERVAL_MS, LOW_DISK_INTERVAL_
 from replication.group.driver import Group
 from replication.raft.follower_lag import FollowerStatus
 from replication.raft.membership import Membership
-from replication.runtime.actor import Host, Promise
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise
 from tests.unit.cluster.logged_catalogue import CatalogueHarness as Definitions
 from tests.unit.replication.runtime.test_actor import TrioClock
 

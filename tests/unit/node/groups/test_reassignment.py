@@ -15,7 +15,8 @@ from cluster.placement.assignment import Assignment
 from node.groups.reassignment import GROUPS_PER_ROUND, Reassigner
 from plait.wire.errors import PlaitError, Unavailable
 from replication.group.driver import Group
-from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise, rejected
 from tests.sim.environment import sim_environment
 from tests.unit.cluster.logged_catalogue import CatalogueHarness
 from tests.unit.replication.group.test_failed_disk import RecordingMachine

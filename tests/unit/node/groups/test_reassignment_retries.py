@@ -14,7 +14,8 @@ from node.groups.reassignment import CHECK_INTERVAL_MS, Reassigner
 from plait.wire.errors import Unavailable
 from replication.group.driver import Group
 from replication.raft.membership import Membership
-from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise, rejected
 from tests.unit.cluster.catalogue.test_machine import CatalogueHarness
 from tests.unit.replication.runtime.test_actor import TrioClock
 

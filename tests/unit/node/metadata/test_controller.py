@@ -28,7 +28,8 @@ from cluster.model.kafka_configs import CREATED
 from cluster.model.key_commands import MoveStrings
 from cluster.placement.assignment import Assignment
 from node.metadata.controller import Controller, ControllerSettings
-from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise, rejected
 from tests.unit.cluster.logged_catalogue import CatalogueHarness
 from tests.unit.replication.runtime.test_actor import TrioClock
 

@@ -26,7 +26,8 @@ from node.metadata.feature_upgrade import FeatureUpgrader
 from plait.wire.errors import NotLeader
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange
-from replication.runtime.actor import Host, Promise
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 OLD = ACTIVATION_FEATURE - 1

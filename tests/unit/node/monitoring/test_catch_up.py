@@ -7,7 +7,7 @@ import trio
 
 from node.monitoring.catch_up import TARGETS_MAX, CatchUp
 from replication.machine.interface import Role
-from replication.runtime.actor import resolved
+from replication.runtime.promise import resolved
 
 
 def now_ms():
@@ -35,9 +35,10 @@ async def test_node_becomes_ready_although_its_replicas_always_lag(autojump_cloc
         first = head[0] + 1 if head else 0
         return resolved(([[group, now_ms()] for group in range(first, groups)][:TARGETS_MAX], []))
 
-    clock = SimpleNamespace(
-        monotonic_ns=lambda: now_ms() * 1_000_000, sleep_until=lambda when_ns: trio.sleep_until(when_ns / 1e9)
-    )
+    async def sleep_ms(duration_ms):
+        await trio.sleep(duration_ms / 1e3)
+
+    clock = SimpleNamespace(monotonic_ns=lambda: now_ms() * 1_000_000, sleep_ms=sleep_ms)
     peers = SimpleNamespace(nodes_known=lambda: [1], serve=lambda *_: None, is_up=lambda node: True, call=call)
     registry = SimpleNamespace(node_id=2, opened={group: Follower(lag_ms) for group in range(groups)})
     health, began_ms = SimpleNamespace(catching_up=""), now_ms()

@@ -22,7 +22,7 @@ from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import NotFound, Overloaded, PlaitError, StorageDamaged
 from plait.wire.fields import I63_MAX
 from replication.machine.interface import run_steps
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 from tests.unit.node.delivery.attributes_model import DONE, NEW, SCHEDULED, Cell
 from tests.unit.node.delivery.test_attributes_model import HISTORIES, History
@@ -303,10 +303,16 @@ def test_trace_has_the_publish_time_while_the_batch_is_retained() -> None:
 def test_browse_rpcs_round_trip() -> None:
     peek = PeekRpc(ALL._replace(header="third", value=b"1"))
     pending = PendingRpc(PendingQuery("", 7, 3, "1.1.1", 500))
-    assert PeekRpc.decode_request(peek.fields(), memoryview(b"".join(peek.payload()))) == peek
-    assert PendingRpc.decode_request(pending.fields(), memoryview(b"".join(pending.payload()))) == pending
+    assert PeekRpc.decode_request(peek.encode_request()[0], memoryview(b"".join(peek.encode_request()[1]))) == peek
+    assert (
+        PendingRpc.decode_request(pending.encode_request()[0], memoryview(b"".join(pending.encode_request()[1])))
+        == pending
+    )
     trace = TraceRpc(TraceQuery("", 7))
-    assert TraceRpc.decode_request(trace.fields(), memoryview(b"".join(trace.payload()))) == trace
+    assert (
+        TraceRpc.decode_request(trace.encode_request()[0], memoryview(b"".join(trace.encode_request()[1])))
+        == trace
+    )
     words, parts = PeekRpc.encode_response({"messages": [{"value": b"x"}], "after": (0, 1)})
     assert PeekRpc.decode_response(words, memoryview(b"".join(parts))) == {
         "messages": [{"value": b"x"}],

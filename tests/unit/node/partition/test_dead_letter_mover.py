@@ -13,7 +13,7 @@ from node.partition.dead_letter_mover import WARNING_INTERVAL_MS, DeadLetterMove
 from node.partition.publish import Published
 from node.state.dead_letter_outbox import DeadLetterSource, Outbox
 from plait.wire.errors import NotFound, Overloaded
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 from tests.unit.node.state.test_dead_letter_outbox import source_of
 from tests.unit.replication.runtime.test_actor import TrioClock
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.partition.fetch import FollowerReadGate, Located
 from node.state.machine import PartitionState
 from plait.wire.errors import Unavailable
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.unit.node.memory_log import batch_entry
 
 

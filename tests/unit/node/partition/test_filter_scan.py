@@ -16,7 +16,7 @@ from node.records.filtering import matcher_of
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder
 from plait.wire.filters import Filter
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, command_entry, entry_with
 from tests.unit.node.partition.test_fetch import NurseryTasks

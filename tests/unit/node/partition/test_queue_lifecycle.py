@@ -16,7 +16,7 @@ from node.partition.context import PartitionContext
 from node.partition.queue_lifecycle import RECONNECT_GRACE_MS, QueueLifecycle
 from node.records.entries import Command
 from node.state.machine import PartitionState
-from replication.runtime.actor import Promise
+from replication.runtime.promise import Promise
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.partition.test_delivery_policy import ManualClock
 
@@ -24,7 +24,7 @@ from tests.unit.node.partition.test_delivery_policy import ManualClock
 class InstantClock(ManualClock):
     """A manual clock whose sleeps return immediately."""
 
-    async def sleep_until(self, _: int) -> None:
+    async def sleep_ms(self, _: int) -> None:
         await trio.lowlevel.checkpoint()
 
 

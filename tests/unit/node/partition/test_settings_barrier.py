@@ -9,7 +9,6 @@ from typing import cast
 import pytest
 
 from cluster.admission.limits import NodePressure
-from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
@@ -23,8 +22,9 @@ from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import Overloaded
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange
-from replication.runtime.actor import Host, rejected
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.actor import Host
+from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.promise import rejected
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
 

@@ -15,8 +15,8 @@ from node.records.filtering import SLICE_RECORDS, ScanPacer, filter_batch, match
 from plait.wire.batch import BatchBuilder, BatchLimits, Record, assigned, iterate, read_header, validate
 from plait.wire.filters import Filter
 from plait.wire.sparse_batch import retain_records
-from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise
 from tests.unit.node.memory_log import claiming
 from tests.unit.node.records.test_cache import Threads
 from tests.unit.replication.runtime.test_actor import TrioClock

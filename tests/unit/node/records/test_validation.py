@@ -12,8 +12,8 @@ from node.records import validation
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, BatchValidator
 from plait.wire.errors import BadRequest, BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
-from replication.runtime.actor import Promise
 from replication.runtime.poller import Poller
+from replication.runtime.promise import Promise
 from replication.runtime.real import RealTasks
 
 

@@ -10,7 +10,8 @@ import trio.testing
 
 from node.routing.consumer_cleanup import PENDING_MAX, REPORT_CONSUMERS, ConsumerCleanup
 from plait.wire.errors import Unavailable
-from replication.runtime.actor import Host, Promise
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 

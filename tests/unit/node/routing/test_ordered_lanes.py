@@ -6,9 +6,10 @@ import pytest
 
 from node.partition.publish import PUBLISH_WAIT_MS
 from node.routing.ordered_lanes import OrderedLanes
-from node.routing.publish_forwarder import NS_PER_MS, FlowControl
+from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import encode_batch, read_header
 from plait.wire.errors import Overloaded
+from replication.runtime.environment import NS_PER_MS
 
 
 @pytest.mark.parametrize(

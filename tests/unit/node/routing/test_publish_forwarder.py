@@ -34,8 +34,8 @@ from plait.wire.errors import BadRequest, NotLeader
 from replication.machine.interface import Role, RoleChange
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
 from replication.runtime.poller import Poller
+from replication.runtime.promise import Promise
 from replication.runtime.real import RealTasks
 from tests.unit.node.partition.test_settings_barrier import Queue
 

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from cluster.model.features import FEATURES
 from node.groups.leader_cache import LeaderCache
 from node.records.entries import Command
 from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc
 from plait.wire.errors import NotLeader, OutcomeUnknown, PlaitError
-from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise, rejected
 
 GROUP = 7
 
@@ -33,7 +35,7 @@ class FakeCluster:
             cast(LeaderCache, self),
             cast(Any, None),
             lambda group: False,
-            lambda group: False,
+            SimpleNamespace(features=FEATURES, group_is_deleted=lambda group: False),
             cast(Any, self),
             cast(Any, self),
             cast(Any, self),
@@ -59,6 +61,9 @@ class FakeCluster:
 
     def monotonic_ns(self) -> int:
         return round(trio.current_time() * 1e9)
+
+    async def sleep_ms(self, duration_ms: int) -> None:
+        await trio.sleep(duration_ms / 1_000)
 
     async def sleep_until(self, when_ns: int) -> None:
         await trio.sleep_until(when_ns / 1e9)

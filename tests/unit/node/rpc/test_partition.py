@@ -18,8 +18,8 @@ from node.rpc.partition import CommandRpc, SettleLeasesRpc
 )
 def test_settle_request_round_trips(command: list[object]) -> None:
     request = SettleLeasesRpc(command)
-    payload = b"".join(bytes(part) for part in request.payload())
-    read = SettleLeasesRpc.decode_request(request.fields(), memoryview(payload))
+    payload = b"".join(bytes(part) for part in request.encode_request()[1])
+    read = SettleLeasesRpc.decode_request(request.encode_request()[0], memoryview(payload))
     kind, subscription, items, *rest = command
     assert isinstance(items, list)
     assert read.command == [kind, subscription, [list(item) for item in items], *rest]
@@ -27,8 +27,8 @@ def test_settle_request_round_trips(command: list[object]) -> None:
 
 def test_command_and_result_round_trip() -> None:
     request = CommandRpc([Command.TRIM, 7])
-    payload = b"".join(bytes(part) for part in request.payload())
-    assert CommandRpc.decode_request(request.fields(), memoryview(payload)).command == [Command.TRIM, 7]
+    payload = b"".join(bytes(part) for part in request.encode_request()[1])
+    assert CommandRpc.decode_request(request.encode_request()[0], memoryview(payload)).command == [Command.TRIM, 7]
     words, parts = CommandRpc.encode_response([3, {"lost": [[1, 2]]}])
     assert CommandRpc.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == [
         3,

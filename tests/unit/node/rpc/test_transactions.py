@@ -38,8 +38,8 @@ ASKED: list[tuple[Rpc[Any], Any, Any]] = [
 
 @pytest.mark.parametrize(("rpc_request", "result", "heard"), ASKED)
 def test_requests_and_responses_round_trip(rpc_request: Rpc[Any], result: Any, heard: Any) -> None:
-    payload = b"".join(bytes(part) for part in rpc_request.payload())
-    assert type(rpc_request).decode_request(rpc_request.fields(), memoryview(payload)) == rpc_request
+    payload = b"".join(bytes(part) for part in rpc_request.encode_request()[1])
+    assert type(rpc_request).decode_request(rpc_request.encode_request()[0], memoryview(payload)) == rpc_request
     words, parts = rpc_request.encode_response(result)
     assert rpc_request.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == heard
 

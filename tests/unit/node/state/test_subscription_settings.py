@@ -9,6 +9,7 @@ from cluster.model.subscription_settings import SubscriptionSettings
 from node.delivery.record_state import REJECTED, Rules
 from node.delivery.subscription import SharedSubscription
 from node.state.handlers.subscriptions import configure, dead_lettered
+from node.state.handlers.table import apply_command
 from node.state.subscriptions import TopicSubscription
 
 
@@ -19,18 +20,18 @@ def partition():
 
 def test_stale_leader_cannot_restore_older_settings_even_after_a_snapshot():
     state, found = partition()
-    configure(state, 0, 0, "a", 5, [3, True], "new", 9)
+    apply_command(state, 0, 0, configure("a", 5, [3, True], "new", 9))
     found = state.topic_subscriptions["a"] = TopicSubscription.restored(found.snapshot(), found.shared)
-    configure(state, 0, 0, "a", 5, [1, True], "old", 8)
+    apply_command(state, 0, 0, configure("a", 5, [1, True], "old", 8))
     assert (found.shared.rules, found.outbox.target.queue) == (Rules(3, True), "new")
 
 
 def test_batch_for_an_earlier_target_leaves_no_gap_in_sequence_numbers():
     state, found = partition()
-    configure(state, 0, 0, "a", 5, [0, True], "old", 8)
+    apply_command(state, 0, 0, configure("a", 5, [0, True], "old", 8))
     found.outbox.add([(0, 0, REJECTED)], 0)
-    configure(state, 0, 0, "a", 5, [0, True], "new", 9)
-    assert dead_lettered(state, 0, 0, "a", 5, 0, 0, 0)
+    apply_command(state, 0, 0, configure("a", 5, [0, True], "new", 9))
+    assert apply_command(state, 0, 0, dead_lettered("a", 5, 0, 0, 0))
     assert (found.outbox.epoch, found.outbox.moved, found.outbox.records) == (1, 0, 0)
 
 

@@ -19,7 +19,7 @@ from plait.wire.errors import (
 )
 from replication.peers.channels import Channels, Response
 from replication.peers.settings import PeerSettings
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 
 SMALL = PeerSettings(
     chunk_bytes=10, bulk_frame_bytes=40, requests_max=5, request_bytes=500, payload_bytes_max=2_000

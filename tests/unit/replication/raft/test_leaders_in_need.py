@@ -14,7 +14,7 @@ from replication.raft.messages import (
     TimeoutNow,
     VoteRequest,
 )
-from replication.raft.settings import NS_PER_MS
+from replication.runtime.environment import NS_PER_MS
 from tests.sim.raft.memory_log import Snapshot
 from tests.unit.replication.raft.test_damage import SECOND_NS, SETTINGS, THREE, leading
 

@@ -9,7 +9,8 @@ from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendResponse, SnapshotOffer, VoteResponse
-from replication.raft.settings import NS_PER_MS, RaftSettings
+from replication.raft.settings import RaftSettings
+from replication.runtime.environment import NS_PER_MS
 from tests.sim.raft.memory_log import MemoryLog, Snapshot
 
 THREE = Membership({1: 1, 2: 2, 3: 3})

@@ -12,13 +12,14 @@ import trio.testing
 from trio.testing import MockClock
 
 from replication.runtime import actor as actor_module
-from replication.runtime.actor import Actor, ActorTasks, Host, MailboxFull, Promise, rejected
-from replication.runtime.environment import TIMER_S_MAX
+from replication.runtime.actor import Actor, ActorTasks, Host, MailboxFull
+from replication.runtime.environment import TIMER_S_MAX, Clock
+from replication.runtime.promise import Promise, rejected
 from tests.sim.environment import sim_environment
 from tests.unit.replication.storage.world import new_disk
 
 
-class TrioClock:
+class TrioClock(Clock):
     """The clock of the running loop, which the tests jump."""
 
     def monotonic_ns(self) -> int:

@@ -17,7 +17,7 @@ from trio.testing import MockClock
 from plait.wire.errors import NotFound, OutcomeUnknown, Overloaded, PlaitError, StorageDamaged, Unavailable
 from replication.machine.interface import Entry, RestoreCallback
 from replication.raft.messages import SnapshotOffer
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.promise import Promise, rejected
 from replication.snapshots.protocol import (
     Handler,
     ReceivedResponse,

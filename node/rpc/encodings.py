@@ -1,0 +1,95 @@
+"""The wire encodings of RPCs. A message between nodes is a list of header fields and a payload."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any, Literal
+
+import cbor2
+from msgspec import msgpack
+
+from plait.wire.frames import decode_plain, encode_plain
+from replication.peers.channels import Response
+
+
+class MessagePack:
+    """The request and the result as MessagePack payloads, decoded by their annotations. Use it for new RPCs."""
+
+    def encode_request(self, request: Any) -> Response:
+        return [], [msgpack.encode(request)]
+
+    def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
+        return msgpack.decode(payload, type=kind)
+
+    def encode_result(self, result: Any) -> Response:
+        return [], [msgpack.encode(result)]
+
+    def decode_result(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
+        return msgpack.decode(payload, type=kind)
+
+
+class Cbor:
+    """The request's fields and the result as CBOR payloads, which can hold the 128-bit IDs of Redis streams."""
+
+    def encode_request(self, request: Any) -> Response:
+        return [], [cbor2.dumps([getattr(request, each.name) for each in fields(request)])]
+
+    def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
+        return kind(*cbor2.loads(bytes(payload)))
+
+    def encode_result(self, result: Any) -> Response:
+        return [], [cbor2.dumps(result)]
+
+    def decode_result(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
+        return _as(kind, cbor2.loads(bytes(payload)))
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """The request's fields in order as the header."""
+
+    payload: str = ""
+    """The field, a list of values or of pairs, that is sent as the payload instead."""
+    omits_default: bool = False
+    """Whether the last field is left out if it has its default, so that older nodes can decode the request."""
+    result: Literal["payload", "header", "empty"] = "payload"
+
+    def encode_request(self, request: Any) -> Response:
+        declared = fields(request)
+        header = [getattr(request, each.name) for each in declared if each.name != self.payload]
+        if self.omits_default and header[-1] == declared[-1].default:
+            header.pop()
+        if not self.payload:
+            return header, ()
+        return header, [encode_plain([_as_list(each) for each in getattr(request, self.payload)])]
+
+    def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
+        if not self.payload:
+            return kind(*header)
+        at = [each.name for each in fields(kind)].index(self.payload)
+        items = [tuple(each) if isinstance(each, list) else each for each in decode_plain(bytes(payload))]
+        return kind(*header[:at], items, *header[at:])
+
+    def encode_result(self, result: Any) -> Response:
+        if self.result == "payload":
+            return [], [encode_plain(_as_list(result))]
+        return [result] if self.result == "header" else [], ()
+
+    def decode_result(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
+        if self.result == "payload":
+            return _as(kind, decode_plain(bytes(payload)))
+        return header[0] if self.result == "header" else None
+
+
+Encoding = MessagePack | Cbor | Header
+MESSAGE_PACK, CBOR, HEADER = MessagePack(), Cbor(), Header()
+HEADER_NO_RESULT = Header(result="empty")
+
+
+def _as_list(value: Any) -> Any:
+    return list(value) if isinstance(value, tuple) else value
+
+
+def _as(kind: Any, plain: Any) -> Any:
+    """Rebuild a result that is a named tuple."""
+    return kind(*plain) if hasattr(kind, "_fields") else plain
