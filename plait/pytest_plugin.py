@@ -227,8 +227,9 @@ def _clean_up(address: str, namespace: str) -> None:
     from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
     from plait.wire.errors import InUse, NotFound, PlaitError
     from plait.wire.exchanges import DeleteExchange, ListExchanges
-    from plait.wire.messages import Delete, Listed, ListNames, Ok, read_result
     from plait.wire.permissions import DeleteNamespace
+    from plait.wire.requests import Delete, ListNames
+    from plait.wire.responses import Listed, Ok, read_result
 
     core: ConnectionCore[str] = ConnectionCore("pytest", namespace)
     [target] = parse_addresses(address)

@@ -11,13 +11,14 @@ from typing import Any
 from gateways.native.context import SessionContext
 from gateways.native.limits import FRAME_BYTES_MARGIN
 from node.broker import Attachment, ConsumerOptions, Settled
-from plait.wire import Buffer, messages
+from plait.wire import Buffer, requests, responses
 from plait.wire.batch import RecordRun, positions
+from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, Unavailable
 from plait.wire.fields import boolean, integer
 from plait.wire.kinds import PRIORITY_MAX
-from plait.wire.messages import DELIVER_RUNS_MAX, Delivered, Leased
 from plait.wire.queue_admin import Claim
+from plait.wire.responses import DELIVER_RUNS_MAX, Delivered, Leased
 from replication.runtime.promise import Promise
 
 DELIVER_BYTES = 1024 * 1024
@@ -88,7 +89,7 @@ class SessionConsumers:
         self._stalled: dict[_Consumer, Attachment] = {}
         self.paused = False
 
-    def consume(self, request: messages.Consume) -> None:
+    def consume(self, request: requests.Consume) -> None:
         """Attach a new consumer, then reply. Raises BadRequest or LimitReached."""
         limits = self._session.limits
         if request.tag in self._by_tag:
@@ -117,7 +118,7 @@ class SessionConsumers:
         promise.then(consumer.attached)
         session.reply_empty(request.correlation, promise)
 
-    def settle(self, request: messages.Settle) -> None:
+    def settle(self, request: requests.Settle) -> None:
         """Acknowledge, requeue or reject delivered records, or extend their leases. Raises NotFound."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
@@ -125,20 +126,20 @@ class SessionConsumers:
         correlation = request.correlation
 
         def settled(value: Settled) -> list[Buffer]:
-            return messages.ok(correlation, value.records, [list(lost) for lost in value.lost])
+            return responses.ok(correlation, value.records, [list(lost) for lost in value.lost])
 
         self._session.counters.settles += 1
         items = list(request.ranges)
         promise = attachment.settle(request.partition, request.action, request.span_ms, items, request.error)
         self._session.reply_with(correlation, promise, settled)
 
-    def flow(self, request: messages.Flow) -> None:
+    def flow(self, request: requests.Flow) -> None:
         """Pause or resume deliveries of further records to a consumer. Raises NotFound for an unknown tag."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
             raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
         attachment.throttle(request.throttled)
-        self._session.write_buffer.append(messages.ok(request.correlation))
+        self._session.write_buffer.append(responses.ok(request.correlation))
 
     def claim(self, request: Claim) -> None:
         """Move records leased to other consumers to the consumer `request.tag`. Raises Unavailable."""
@@ -158,19 +159,19 @@ class SessionConsumers:
                 ).then(claimed.complete_from)
 
         def encode(value: tuple[int, Sequence[Sequence[int]]]) -> list[Buffer]:
-            return messages.ok(request.correlation, {"ranges": [[first, last] for first, last, _ in value[1]]})
+            return responses.ok(request.correlation, {"ranges": [[first, last] for first, last, _ in value[1]]})
 
         self._session.reply_with(request.correlation, claimed, encode)
         consumer.promise.then(attached)
 
-    def cancel(self, request: messages.Cancel) -> None:
+    def cancel(self, request: requests.Cancel) -> None:
         """End a consumer, and reply once its leases are requeued. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
         seen = None if request.seen is None else {each[0]: (each[1], each[2]) for each in request.seen}
         promise = consumer.detach(cancelled=True, seen=seen)
         if promise is None:
-            self._session.write_buffer.append(messages.ok(request.correlation))
+            self._session.write_buffer.append(responses.ok(request.correlation))
         else:
             self._session.reply_empty(request.correlation, promise)
 
@@ -180,7 +181,7 @@ class SessionConsumers:
         try:
             for chunk in self._chunks(runs):
                 session.counters.deliveries += 1
-                session.write_buffer.append(messages.deliver(tag, partition, chunk))
+                session.write_buffer.append(responses.deliver(tag, partition, chunk))
             for leased in runs:
                 session.counters.records_delivered += leased.run.count
         except Exception as error:  # this runs in the partition actor, which a gateway bug must not stop
@@ -192,7 +193,7 @@ class SessionConsumers:
         self.forget(consumer)
         try:
             self._session.write_buffer.append(
-                messages.consumer_gone(consumer.tag, self._session.broker.names.error(error))
+                responses.consumer_gone(consumer.tag, self._session.broker.names.error(error))
             )
         except Exception as unexpected:  # as in `deliver`
             self._session.fail(unexpected)
@@ -204,17 +205,17 @@ class SessionConsumers:
         timeouts could use up its messages' `max_deliveries`.
         """
         if consumer.probe:
-            self._session.write_buffer.append(messages.deliver(consumer.tag, 0, []))
+            self._session.write_buffer.append(responses.deliver(consumer.tag, 0, []))
         elif not attachment.limits_deliveries:
             return False
         self._stalled[consumer] = attachment
         return True
 
-    def on_request(self, request: messages.Request) -> None:
+    def on_request(self, request: Request) -> None:
         """Resume consumers that were paused after a lease timeout, if `request` shows that they are alive."""
         for consumer in list(self._stalled) if self._stalled else ():
             if not consumer.probe or (
-                isinstance(request, messages.Settle | Claim) and request.tag == consumer.tag
+                isinstance(request, requests.Settle | Claim) and request.tag == consumer.tag
             ):
                 self._stalled.pop(consumer).alive()
 

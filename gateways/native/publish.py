@@ -13,7 +13,7 @@ from typing import Any
 
 from gateways.native.context import SessionContext
 from node.broker import Published
-from plait.wire import Buffer, messages
+from plait.wire import Buffer, responses
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise, rejected
 
@@ -112,7 +112,7 @@ class PublishPipeline:
         leader: tuple[Any, ...] = ()
         if self.leader_hints:
             leader = self._session.broker.publisher.leader_elsewhere(name, published.partition)
-        return messages.ok(
+        return responses.ok(
             correlation,
             published.partition,
             published.base_offset,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from gateways.common.connection import Connection
 from gateways.common.listener import Listener
 from gateways.native.counters import Counters
+from gateways.native.handlers.table import HANDLERS
 from gateways.native.limits import GatewayLimits
-from gateways.native.requests import HANDLERS
 from gateways.native.session import Session, connection_error
 from node.broker import Broker
 from node.broker.lease_holders import ConsumerInfo

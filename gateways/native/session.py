@@ -19,17 +19,15 @@ from gateways.native.limits import FRAME_BYTES_MARGIN, LOGIN_BYTES_MAX, GatewayL
 from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
 from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker
-from plait.wire import Buffer, messages
-from plait.wire.backup import RestoreEntry
+from plait.wire import Buffer, responses
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
-from plait.wire.exchanges import PublishToExchange
 from plait.wire.frames import FrameReader
-from plait.wire.partition_transfer import IMPORT_PAGE
-from plait.wire.users import AUTHENTICATE
+from plait.wire.layouts import correlation_of, parse_request
+from plait.wire.requests import Hello
+from plait.wire.users import Authenticate
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
-_PAYLOAD_KINDS = frozenset((messages.PUBLISH, PublishToExchange.KIND, IMPORT_PAGE, RestoreEntry.KIND))
 Handler = Callable[["Session", Any, memoryview], None]
 
 
@@ -86,7 +84,7 @@ class Session:
         self.counters = counters
         self.max_frame_bytes = broker.limits.max_batch_bytes + FRAME_BYTES_MARGIN
         self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked)
-        self.hello: messages.Hello | None = None
+        self.hello: Hello | None = None
         """The HELLO to answer once the client has logged in."""
         self.client_name = ""
         self.established = False
@@ -163,7 +161,7 @@ class Session:
             self.fail(error)
 
     def send_heartbeat(self) -> None:
-        self.write_buffer.append(messages.ok(0))
+        self.write_buffer.append(responses.ok(0))
 
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""
@@ -224,11 +222,11 @@ class Session:
 
     def reply(self, correlation: int, promise: Promise[Any]) -> None:
         """Send the promise's result when it is done."""
-        self.reply_with(correlation, promise, lambda result: messages.ok(correlation, to_wire(result)))
+        self.reply_with(correlation, promise, lambda result: responses.ok(correlation, to_wire(result)))
 
     def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
         """Send an OK without fields when the promise resolves."""
-        self.reply_with(correlation, promise, lambda _: messages.ok(correlation))
+        self.reply_with(correlation, promise, lambda _: responses.ok(correlation))
 
     def reply_with(
         self,
@@ -280,7 +278,7 @@ class Session:
             self._driver.on_internal_error(error)
             error = InternalError("the broker failed on this request; its log has the details")
         self.counters.count_error(error.code)
-        self.write_buffer.append(messages.failed(correlation, self.broker.names.error(error)))
+        self.write_buffer.append(responses.failed(correlation, self.broker.names.error(error)))
 
     def on_replied(self) -> None:
         """Resume reading, or complete a graceful shutdown, if the response just sent allows it."""
@@ -320,19 +318,19 @@ class Session:
                 return
 
     def _request(self, head: list[Any], payload: memoryview) -> None:
-        correlation = messages.correlation_of(head)
+        correlation = correlation_of(head)
         if not correlation:
             raise BadRequest("the request needs a correlation id from 1 to 2**32-1; the connection ends")
         try:
-            request = messages.parse_request(head)
+            request = parse_request(head)
             kind = request.KIND
-            if not self.established and kind != messages.HELLO and (kind != AUTHENTICATE or self.hello is None):
+            if not self.established and kind != Hello.KIND and (kind != Authenticate.KIND or self.hello is None):
                 raise BadRequest(
                     "the first request must be HELLO; the connection ends"
                     if self.hello is None
                     else "the login is not complete; the connection ends"
                 )
-            if payload and kind not in _PAYLOAD_KINDS:
+            if payload and not request.HAS_PAYLOAD:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             self.consumers.on_request(request)
             self._handlers[kind](self, request, payload)
@@ -376,4 +374,4 @@ class Session:
 
 def connection_error(error: PlaitError) -> list[Buffer]:
     """Encode the ERROR frame that closes a connection."""
-    return messages.failed(0, error)
+    return responses.failed(0, error)

@@ -10,7 +10,7 @@ from typing import Any
 
 from plait.client.connection import Connection
 from plait.wire.errors import BadRequest
-from plait.wire.messages import Empty, Listed
+from plait.wire.responses import Empty, Listed
 from plait.wire.users import CreateAccessKey, DeleteAccessKey, ListAccessKeys
 
 KEY_ID_PREFIX = "PLAK"

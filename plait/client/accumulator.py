@@ -30,9 +30,11 @@ from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
 from plait.wire.checks import HEADER_OVERHEAD_BYTES, check_header_count
 from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
 from plait.wire.header import transactional
-from plait.wire.messages import FEATURE_WAIT, NewProducer, Ok, ProducerCreated, Publish, Published, read_result
+from plait.wire.kinds import FEATURE_WAIT
 from plait.wire.partitioning import partition_for_key
 from plait.wire.priority_batch import PreparedHeaders, PriorityBatchBuilder, partitioning_key
+from plait.wire.requests import NewProducer, Publish
+from plait.wire.responses import Ok, ProducerCreated, Published, read_result
 
 BATCH_BYTES = 256 * 1024
 """Default size at which a batch is closed and sent."""

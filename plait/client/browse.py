@@ -18,10 +18,11 @@ from plait.client.values import Text, encode_text
 from plait.wire.batch import Record
 from plait.wire.browse import Peek, Pending
 from plait.wire.browse import Trace as TraceRequest
+from plait.wire.declaration import Request
 from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import BadRequest
 from plait.wire.fields import I63_MAX
-from plait.wire.messages import Described, Request
+from plait.wire.responses import Described
 
 if TYPE_CHECKING:
     from plait.client.connection import Connection

@@ -45,7 +45,9 @@ from plait.client.transaction import TRANSACTION_S, Transaction
 from plait.client.users import create_user, set_password
 from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
 from plait.wire.exchanges import DeclareExchange, DescribeExchange, ListExchanges
-from plait.wire.messages import (
+from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
+from plait.wire.queue_admin import Diagnose
+from plait.wire.requests import (
     Change,
     ChangeClusterSettings,
     ChangeNode,
@@ -54,15 +56,11 @@ from plait.wire.messages import (
     Create,
     DeleteGroup,
     Describe,
-    Described,
     DescribeGroup,
-    Empty,
     Groups,
-    Listed,
     Resize,
 )
-from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
-from plait.wire.queue_admin import Diagnose
+from plait.wire.responses import Described, Empty, Listed
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
 from plait.wire.users import DeleteUser, ListUsers, SetAdministrator
 

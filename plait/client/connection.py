@@ -29,6 +29,7 @@ from plait.client.sockets import RECEIVE_BYTES_MAX
 from plait.client.timers import Timers
 from plait.client.transport import ENDED, Transport, transport_for
 from plait.wire import Buffer
+from plait.wire.declaration import Request
 from plait.wire.errors import (
     BadRequest,
     Closed,
@@ -41,17 +42,8 @@ from plait.wire.errors import (
     Unavailable,
 )
 from plait.wire.kinds import FEATURE_END_POLL
-from plait.wire.layouts import READ_ONLY
-from plait.wire.messages import (
-    ConsumerGone,
-    Deliver,
-    Ok,
-    Ping,
-    Request,
-    Welcome,
-    read_result,
-)
-from plait.wire.requests import EndPoll
+from plait.wire.requests import EndPoll, Ping
+from plait.wire.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
 
 FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
@@ -294,9 +286,9 @@ class Connection:
                 with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
                     return read_result(result, await future.wait())  # type: ignore[type-var]  # R is a result class
             except TimeoutError:
-                raise _timeout_error(self.deadline_s, idempotent and type(request) in READ_ONLY) from None
+                raise _timeout_error(self.deadline_s, idempotent and request.READ_ONLY) from None
             except PlaitError as error:
-                if error.unknown and type(request) not in READ_ONLY:
+                if error.unknown and not request.READ_ONLY:
                     ambiguous.append(error)
                 if not error.retriable or (error.unknown and not idempotent) or _is_lasting_limit(error):
                     raise

@@ -33,10 +33,11 @@ from plait.client.partitions import current_partition_count
 from plait.client.queue_admin import CLAIM_RECORDS, claim
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.dead_letters import FEATURE_ERROR
+from plait.wire.declaration import Request
 from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
 from plait.wire.kinds import FEATURE_SEEN
-from plait.wire.messages import Cancel, Consume, Deliver, Ok, Ping, Settle, Settled, read_result
-from plait.wire.requests import Request
+from plait.wire.requests import Cancel, Consume, Ping, Settle
+from plait.wire.responses import Deliver, Ok, Settled, read_result
 
 PREFETCH_RECORDS = 100
 """Default limit on a consumer's unacknowledged messages."""

@@ -10,26 +10,12 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from plait.wire import Buffer
+from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.frames import FrameReader, encode_frame
-from plait.wire.kinds import RECEIVE
-from plait.wire.messages import (
-    FETCH,
-    HEARTBEAT,
-    OPTION_HEARTBEAT,
-    OPTION_LEADERS,
-    VERSION_MAX,
-    VERSION_MIN,
-    ConsumerGone,
-    Deliver,
-    Failed,
-    Hello,
-    Ok,
-    Request,
-    Welcome,
-    parse_response,
-)
-from plait.wire.subscribing import FETCH_MATCHING, POSITION
+from plait.wire.kinds import OPTION_HEARTBEAT, OPTION_LEADERS, VERSION_MAX, VERSION_MIN
+from plait.wire.requests import Hello
+from plait.wire.responses import ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
 from plait.wire.users import OPTION_SCRAM, Authenticate
 
 T = TypeVar("T")
@@ -37,7 +23,6 @@ T = TypeVar("T")
 INCOMING_FRAME_BYTES_MAX = 80 << 20
 """Maximum incoming frame size. Fits the largest batch that a broker can be configured to store."""
 _CORRELATION_MAX = (1 << 32) - 1
-_LONG_POLLS = frozenset((FETCH, HEARTBEAT, FETCH_MATCHING, POSITION, RECEIVE))
 
 
 @dataclass(slots=True)
@@ -59,7 +44,7 @@ Event = Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | Connection
 
 
 class ConnectionCore(Generic[T]):
-    """The client's side of the native protocol, version 1 (`plait.wire.messages`)."""
+    """The client's side of the native protocol, version 1."""
 
     def __init__(self, name: str, namespace: str, client_first: str = "") -> None:
         """Queue HELLO as the first outgoing frame. With `client_first`, the login's responses are `Ok` events."""
@@ -93,7 +78,7 @@ class ConnectionCore(Generic[T]):
         request.correlation = self._correlation
         self._send(request, payload)
         self._pending[request.correlation] = token
-        if request.KIND in _LONG_POLLS:
+        if request.LONG_POLL:
             self._long_polls[request.correlation] = request
 
     def is_polling(self, request: Request) -> bool:

@@ -13,7 +13,7 @@ from plait.client.values import Text, Value
 from plait.wire.batch import MAX_BATCH_BYTES, packed_headers
 from plait.wire.checks import too_large
 from plait.wire.exchanges import Bind, DeleteExchange, ListBindings, PublishToExchange, Unbind
-from plait.wire.messages import Described, Empty, Listed
+from plait.wire.responses import Described, Empty, Listed
 
 ExchangeType = Literal["direct", "fanout", "topic", "headers", "x-delayed-message"]
 

@@ -16,10 +16,13 @@ from plait.client.connection import Connection, Reply
 from plait.client.messages import Received
 from plait.client.pinning import PinnedTopic
 from plait.wire.batch import Record, iterate, read_header, split
+from plait.wire.declaration import Request
 from plait.wire.errors import OffsetOutOfRange, PlaitError
 from plait.wire.filters import Filter
 from plait.wire.header import LENGTH_END
-from plait.wire.messages import FEATURE_NEAREST, Fetch, Fetched, Ok, Request, read_result
+from plait.wire.kinds import FEATURE_NEAREST
+from plait.wire.requests import Fetch
+from plait.wire.responses import Fetched, Ok, read_result
 from plait.wire.subscribing import FetchMatching
 
 FETCH_BYTES = 1024 * 1024

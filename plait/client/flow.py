@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from plait.client.connection import Connection
 from plait.wire.errors import SettingInvalid
-from plait.wire.messages import FEATURE_FLOW, Flow
+from plait.wire.kinds import FEATURE_FLOW
+from plait.wire.requests import Flow
 
 PREFETCH_BYTES = 32 << 20
 """Default size of a consumer's buffer at which the broker pauses delivery."""

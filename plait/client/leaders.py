@@ -14,7 +14,7 @@ from plait.client.address import parse_addresses
 from plait.client.connection import Connection, Reply
 from plait.client.failover import Address
 from plait.wire.errors import BadRequest, Unavailable
-from plait.wire.messages import Welcome
+from plait.wire.responses import Welcome
 
 LEADER_CONNECTIONS_MAX = 64
 """Maximum direct connections per client. Publishes to further leaders are forwarded."""

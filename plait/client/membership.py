@@ -18,7 +18,8 @@ import anyio
 from plait.client.connection import Connection, closed_error
 from plait.client.pinning import PinnedTopic
 from plait.wire.errors import PlaitError, StaleGeneration
-from plait.wire.messages import Assigned, Empty, Heartbeat, Join, Leave
+from plait.wire.requests import Heartbeat, Join, Leave
+from plait.wire.responses import Assigned, Empty
 
 if TYPE_CHECKING:
     from plait.client.group import GroupSubscription

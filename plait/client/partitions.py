@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from plait.wire.errors import NotFound
-from plait.wire.messages import Describe, Described, Locate, Located
+from plait.wire.requests import Describe, Locate
+from plait.wire.responses import Described, Located
 
 if TYPE_CHECKING:
     from plait.client.connection import Connection

@@ -8,8 +8,8 @@ from typing import Any
 
 from plait.client.connection import Connection
 from plait.wire.errors import BadRequest
-from plait.wire.messages import Listed
 from plait.wire.permissions import GrantPermissions, RevokePermissions
+from plait.wire.responses import Listed
 
 Patterns = str | Sequence[str]
 """One pattern or several."""

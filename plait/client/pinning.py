@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from plait.client.connection import Connection
-from plait.wire.messages import FEATURE_ID, Describe, Described
+from plait.wire.kinds import FEATURE_ID
 from plait.wire.pinning import FEATURE_PINNED, PinnedName
+from plait.wire.requests import Describe
+from plait.wire.responses import Described
 
 
 class PinnedTopic:

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Literal
 from plait.client.connection import Connection
 from plait.wire.errors import NotFound, SettingInvalid, Unavailable
 from plait.wire.kinds import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
-from plait.wire.messages import Delete, Describe, Described, Empty, Listed, ListNames
 from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
+from plait.wire.requests import Delete, Describe, ListNames
+from plait.wire.responses import Described, Empty, Listed
 
 if TYPE_CHECKING:
     from plait.client.client import Description

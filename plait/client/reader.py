@@ -18,7 +18,8 @@ from plait.client.messages import Received
 from plait.client.pinning import PinnedTopic
 from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
-from plait.wire.messages import Locate, Located
+from plait.wire.requests import Locate
+from plait.wire.responses import Located
 
 Position = int | datetime | Literal["beginning", "end"]
 """A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""

@@ -19,9 +19,9 @@ from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import BadRequest, PlaitError, SettingInvalid, UnsupportedVersion
 from plait.wire.fields import I31_MAX, NAME, U31, U63, text
 from plait.wire.kinds import FEATURE_RECEIVE
-from plait.wire.messages import Ok, Settled
 from plait.wire.pinning import PinnedName
 from plait.wire.receive import CancelReceive, Receive, ReceiveResponse, SettleReceived, read_received
+from plait.wire.responses import Ok, Settled
 
 _RECEIPT = text(4_096)
 """Validator for an encoded receipt. JSON can take six characters for each byte of the subscription name."""

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply
 from plait.client.pinning import PinnedTopic
-from plait.wire.messages import FEATURE_SEEK, Committed, Ok, Positioned, Positions, read_result
+from plait.wire.kinds import FEATURE_SEEK
+from plait.wire.requests import Committed
+from plait.wire.responses import Ok, Positioned, Positions, read_result
 from plait.wire.subscribing import Position
 
 if TYPE_CHECKING:

@@ -14,7 +14,8 @@ from plait.client.reader import Position, encode_position
 from plait.client.receive import Receivable
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
-from plait.wire.messages import Described, Empty, Listed, Positions, Subscriptions
+from plait.wire.requests import Subscriptions
+from plait.wire.responses import Described, Empty, Listed, Positions
 from plait.wire.subscribing import ChangeSubscription, Seek, Subscribe, Unsubscribe
 
 if TYPE_CHECKING:

@@ -21,7 +21,9 @@ from plait.client.reader import Position, Reader, locate
 from plait.client.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
 from plait.wire.filters import Filter
-from plait.wire.messages import POSITIONS_MAX, Commit, Empty, Located, MemberCommit
+from plait.wire.kinds import POSITIONS_MAX
+from plait.wire.requests import Commit, MemberCommit
+from plait.wire.responses import Empty, Located
 from plait.wire.transactions import CommitInTransaction
 
 C = TypeVar("C", bound=Commit | MemberCommit | CommitInTransaction)

@@ -34,8 +34,9 @@ from plait.wire.errors import (
     TransactionAborted,
 )
 from plait.wire.kinds import TAKE_RANGES_MAX
-from plait.wire.messages import Commit, Described, Empty, MemberCommit, ProducerCreated, Settled
 from plait.wire.partitioning import partition_for_key
+from plait.wire.requests import Commit, MemberCommit
+from plait.wire.responses import Described, Empty, ProducerCreated, Settled
 from plait.wire.transactions import (
     BeginTransaction,
     CommitInTransaction,

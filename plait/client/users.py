@@ -8,8 +8,8 @@ import anyio
 
 from plait.client.connection import Connection
 from plait.wire.errors import BadRequest
-from plait.wire.messages import Empty
 from plait.wire.passwords import SALT_BYTES, hash_password
+from plait.wire.responses import Empty
 from plait.wire.users import CreateUser, SetPassword
 
 

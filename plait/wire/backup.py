@@ -1,13 +1,10 @@
 """Requests that list and restore a backup's definitions and offsets. Their entries travel as the payload."""
 
-from __future__ import annotations
-
 import re
-from dataclasses import dataclass
-from typing import Any
+from typing import Annotated
 
-from plait.wire.fields import NAME, U31, Layout, boolean, text
-from plait.wire.requests import Request, request
+from plait.wire.declaration import Request, request
+from plait.wire.fields import U31, text
 
 STRINGS_TOPIC = "plait.strings"
 """The internal topic whose one Raft group stores Redis strings from feature level 7."""
@@ -20,42 +17,30 @@ def is_restore_marker(name: str) -> bool:
     return _MARKER.fullmatch(name) is not None
 
 
-@dataclass(slots=True)
+@request(170, "BACKUP_DEFINITIONS", read_only=True, last_optional=True)
 class BackupDefinitions(Request):
     """The response's field lists the partitions without a majority, as [name, partition, nodes that are down]."""
 
-    KIND = 170
-    OMIT_LAST_IF = True
     with_strings: bool = True
     """Whether the entries include Redis strings. BackupStrings can list more of them."""
 
 
-@dataclass(slots=True)
+@request(171, "BACKUP_OFFSETS", read_only=True)
 class BackupOffsets(Request):
     """List a page of committed offsets. The response has the next request's fields, with -1 after the last."""
 
-    KIND = 171
-    coordinator: int
+    coordinator: Annotated[int, U31]
     after: str
 
 
-@dataclass(slots=True)
+@request(172, "RESTORE_ENTRY", has_payload=True)
 class RestoreEntry(Request):
-    KIND = 172
+    """Restore the backup entry in the payload."""
 
 
-@dataclass(slots=True)
+@request(173, "BACKUP_STRINGS", read_only=True)
 class BackupStrings(Request):
     """List a page of Redis strings. The response has the next request's fields, with -1 after the last."""
 
-    KIND = 173
-    bucket: int
-    after: str
-
-
-LAYOUTS: tuple[Layout[Any], ...] = (
-    request("BACKUP_DEFINITIONS", BackupDefinitions, boolean),
-    request("BACKUP_OFFSETS", BackupOffsets, U31, NAME),
-    request("RESTORE_ENTRY", RestoreEntry),
-    request("BACKUP_STRINGS", BackupStrings, U31, text(1_024)),
-)
+    bucket: Annotated[int, U31]
+    after: Annotated[str, text(1_024)]

@@ -1,12 +1,9 @@
 """Requests for exchanges and bindings in the connection's namespace."""
 
-from __future__ import annotations
+from typing import Annotated, Any
 
-from dataclasses import dataclass
-from typing import Any
-
-from plait.wire.fields import NAME, U31, Layout, boolean, choice, mapping
-from plait.wire.requests import Request, request
+from plait.wire.declaration import Request, request
+from plait.wire.fields import U31, choice
 
 ALTERNATE_EXCHANGE = "alternate-exchange"
 """Argument naming the exchange for unroutable messages."""
@@ -24,9 +21,14 @@ PREDECLARED = {
 """The built-in exchanges of every virtual host, and their types."""
 
 
-@dataclass(slots=True)
+def _optional_bytes(value: Any) -> Any:
+    if value is not None and type(value) is not bytes:
+        raise ValueError("must be bytes or null")
+    return value
+
+
+@request(100, "DECLARE_EXCHANGE")
 class DeclareExchange(Request):
-    KIND = 100
     name: str
     type: str
     durable: bool
@@ -35,74 +37,50 @@ class DeclareExchange(Request):
     arguments: dict[str, Any]
 
 
-@dataclass(slots=True)
+@request(101, "DELETE_EXCHANGE")
 class DeleteExchange(Request):
-    KIND = 101
     name: str
     if_unused: bool
 
 
-@dataclass(slots=True)
+@request(102, "DESCRIBE_EXCHANGE", read_only=True)
 class DescribeExchange(Request):
-    KIND = 102
     name: str
 
 
-@dataclass(slots=True)
+@request(103, "EXCHANGES", read_only=True)
 class ListExchanges(Request):
-    KIND = 103
+    """List the exchanges, including the built-in ones."""
 
 
-@dataclass(slots=True)
+@request(104, "BIND")
 class Bind(Request):
-    KIND = 104
     source: str
     destination: str
-    to: str
+    to: Annotated[str, choice("queue", "exchange")]
     """The destination type: "queue" (which includes topics) or "exchange"."""
     routing_key: str
     arguments: dict[str, Any]
 
 
-@dataclass(slots=True)
+@request(105, "UNBIND")
 class Unbind(Bind):
-    KIND = 105
+    """Remove the binding with these fields."""
 
 
-@dataclass(slots=True)
+@request(106, "BINDINGS", read_only=True)
 class ListBindings(Request):
-    KIND = 106
     source: str
 
 
-@dataclass(slots=True)
+@request(107, "PUBLISH_TO_EXCHANGE", has_payload=True)
 class PublishToExchange(Request):
     """Route one message. The payload is its headers in the record format, then its value.
 
     The response is a map with the number of stored `copies`.
     """
 
-    KIND = 107
     exchange: str
     routing_key: str
-    key: bytes | None
-    headers_bytes: int
-
-
-def _optional_bytes(value: Any) -> Any:
-    if value is not None and type(value) is not bytes:
-        raise ValueError("must be bytes or null")
-    return value
-
-
-_BINDING = (NAME, NAME, choice("queue", "exchange"), NAME, mapping())
-LAYOUTS: tuple[Layout[Any], ...] = (
-    request("DECLARE_EXCHANGE", DeclareExchange, NAME, NAME, boolean, boolean, boolean, mapping()),
-    request("DELETE_EXCHANGE", DeleteExchange, NAME, boolean),
-    request("DESCRIBE_EXCHANGE", DescribeExchange, NAME),
-    request("EXCHANGES", ListExchanges),
-    request("BIND", Bind, *_BINDING),
-    request("UNBIND", Unbind, *_BINDING),
-    request("BINDINGS", ListBindings, NAME),
-    request("PUBLISH_TO_EXCHANGE", PublishToExchange, NAME, NAME, _optional_bytes, U31),
-)
+    key: Annotated[bytes | None, _optional_bytes]
+    headers_bytes: Annotated[int, U31]

@@ -3,7 +3,7 @@
     | total length u32 | head length u16 | head: a CBOR array | raw payload |
 
 Lengths are big-endian, and the total excludes its own four bytes. The head holds the message's fields (see
-`messages`). Payloads, such as record batches, bypass CBOR.
+`declaration`). Payloads, such as record batches, bypass CBOR.
 """
 
 from __future__ import annotations

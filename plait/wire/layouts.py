@@ -1,11 +1,11 @@
-"""The registry and parser of all native protocol requests."""
+"""The parser of all native protocol requests."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
 
-from plait.wire import (
+from plait.wire import (  # noqa: F401 - importing a module registers its requests
     backup,
     browse,
     exchanges,
@@ -18,42 +18,10 @@ from plait.wire import (
     transactions,
     users,
 )
+from plait.wire.declaration import REQUESTS as REQUESTS
+from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest
-from plait.wire.fields import U32_MAX, Layout
-from plait.wire.requests import Request
-
-REQUESTS: dict[int, Layout[Any]] = {
-    each.kind.KIND: each
-    for module in (
-        requests,
-        subscribing,
-        backup,
-        browse,
-        transactions,
-        queue_admin,
-        receive,
-        partition_transfer,
-        users,
-        permissions,
-        exchanges,
-    )
-    for each in module.LAYOUTS
-}
-"""The schema of each request, by request number."""
-
-READ_ONLY: frozenset[type[Request]] = frozenset(
-    (
-        *(requests.Ping, requests.Describe, requests.ListNames, requests.ClusterStatus, requests.ClusterSettings),
-        *(requests.NewProducer, requests.Fetch, requests.Locate, requests.Committed, requests.Subscriptions),
-        *(requests.Heartbeat, requests.Groups, requests.DescribeGroup),
-        *(backup.BackupDefinitions, backup.BackupOffsets, backup.BackupStrings),
-        *(subscribing.FetchMatching, subscribing.Position, browse.Peek, browse.Pending, browse.Trace),
-        *(transactions.Transactions, transactions.DescribeTransaction, users.ListUsers),
-        partition_transfer.ExportPage,
-        *(exchanges.DescribeExchange, exchanges.ListExchanges, exchanges.ListBindings),
-    )
-)
-"""Requests without side effects, for which a lost response does not leave the outcome unknown."""
+from plait.wire.fields import U32_MAX
 
 
 def parse_request(head: Sequence[Any]) -> Request:

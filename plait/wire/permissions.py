@@ -1,65 +1,51 @@
 """Requests that manage permissions and namespaces. A namespace of "" is the default namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any
+from typing import Annotated
 
-from plait.wire.fields import NAME, Layout, boolean, texts
-from plait.wire.requests import Request, request
+from plait.wire.declaration import Request, request
+from plait.wire.fields import texts
 
 PATTERNS_MAX = 100
 """Maximum patterns for each right in one request."""
 
 
-@dataclass(slots=True)
+_PATTERNS = texts(PATTERNS_MAX)
+
+
+@request(95, "GRANT")
 class GrantPermissions(Request):
     """Add patterns to a user's permissions. The response lists the user's permissions by namespace."""
 
-    KIND = 95
     user: str
     namespace: str
-    read: Sequence[str]
-    write: Sequence[str]
-    configure: Sequence[str]
+    read: Annotated[Sequence[str], _PATTERNS]
+    write: Annotated[Sequence[str], _PATTERNS]
+    configure: Annotated[Sequence[str], _PATTERNS]
 
 
-@dataclass(slots=True)
+@request(96, "REVOKE")
 class RevokePermissions(GrantPermissions):
     """Remove patterns."""
 
-    KIND = 96
     everything: bool
     """Whether to remove all patterns in the namespace, whichever are given."""
 
 
-@dataclass(slots=True)
+@request(97, "CREATE_NAMESPACE")
 class CreateNamespace(Request):
     """Register a namespace. The response is a map with the `adopted` queues and topics."""
 
-    KIND = 97
     name: str
     adopt: bool
     """Whether existing queues and topics with the namespace's prefix may become part of it."""
 
 
-@dataclass(slots=True)
+@request(98, "NAMESPACES", read_only=True)
 class ListNamespaces(Request):
-    KIND = 98
+    """List the registered namespaces."""
 
 
-@dataclass(slots=True)
+@request(99, "DELETE_NAMESPACE")
 class DeleteNamespace(Request):
-    KIND = 99
     name: str
-
-
-_PATTERNS = texts(PATTERNS_MAX)
-LAYOUTS: tuple[Layout[Any], ...] = (
-    request("GRANT", GrantPermissions, NAME, NAME, _PATTERNS, _PATTERNS, _PATTERNS),
-    request("REVOKE", RevokePermissions, NAME, NAME, _PATTERNS, _PATTERNS, _PATTERNS, boolean),
-    request("CREATE_NAMESPACE", CreateNamespace, NAME, boolean),
-    request("NAMESPACES", ListNamespaces),
-    request("DELETE_NAMESPACE", DeleteNamespace, NAME),
-)

@@ -5,116 +5,85 @@ JOIN_TRANSACTION must add a partition before PUBLISH or TAKE_IN_TRANSACTION uses
 join. END_TRANSACTION commits or aborts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+from typing import Annotated
 
-from plait.wire.fields import NAME, U31, U63, Layout, boolean, partitions_by_topic, ranges
+from plait.wire.declaration import Request, request
+from plait.wire.fields import U31, U63, partitions_by_topic, ranges
 from plait.wire.kinds import (
-    BEGIN_TRANSACTION,
-    COMMIT_IN_TRANSACTION,
-    DESCRIBE_TRANSACTION,
-    END_TRANSACTION,
-    JOIN_TRANSACTION,
-    TAKE_IN_TRANSACTION,
     TAKE_RANGES_MAX,
-    TRANSACTIONS,
 )
-from plait.wire.requests import POSITIONS, Request, request
+from plait.wire.requests import POSITIONS
 
 
-@dataclass(slots=True)
+@request(70, "BEGIN_TRANSACTION")
 class BeginTransaction(Request):
     """Begin a transaction. An ongoing transaction with the same id is aborted, and its producer is fenced."""
 
-    KIND = BEGIN_TRANSACTION
     transaction: str
-    timeout_ms: int
+    timeout_ms: Annotated[int, U31]
     """Time after which the broker aborts the transaction."""
 
 
-@dataclass(slots=True)
+@request(71, "JOIN_TRANSACTION")
 class JoinTransaction(Request):
     """Add partitions to a transaction before using them."""
 
-    KIND = JOIN_TRANSACTION
     transaction: str
-    producer_id: int
-    epoch: int
-    partitions: Mapping[str, Sequence[int]]
+    producer_id: Annotated[int, U63]
+    epoch: Annotated[int, U31]
+    partitions: Annotated[Mapping[str, Sequence[int]], partitions_by_topic]
     """Partition numbers by topic or queue name."""
 
 
-@dataclass(slots=True)
+@request(72, "TAKE_IN_TRANSACTION")
 class TakeInTransaction(Request):
     """Atomically acknowledge leased records in a partition that the transaction has joined."""
 
-    KIND = TAKE_IN_TRANSACTION
     transaction: str
-    producer_id: int
-    epoch: int
+    producer_id: Annotated[int, U63]
+    epoch: Annotated[int, U31]
     name: str
-    partition: int
+    partition: Annotated[int, U31]
     subscription: str
-    ranges: Sequence[tuple[int, int, int]]
+    ranges: Annotated[Sequence[tuple[int, int, int]], ranges("lease_id first_offset last_offset", TAKE_RANGES_MAX)]
     """Inclusive ranges, as (lease id, first offset, last offset)."""
 
 
-@dataclass(slots=True)
+@request(73, "COMMIT_IN_TRANSACTION", last_optional=True)
 class CommitInTransaction(Request):
     """Commit a stream subscription's offsets as part of a transaction."""
 
-    KIND = COMMIT_IN_TRANSACTION
-    OMIT_LAST_IF = -1
     transaction: str
-    producer_id: int
-    epoch: int
+    producer_id: Annotated[int, U63]
+    epoch: Annotated[int, U31]
     subscription: str
     member: str
     """The consumer group member, or empty for a standalone reader."""
-    generation: int
+    generation: Annotated[int, U63]
     name: str
-    positions: Sequence[tuple[int, int]]
-    sought: int = -1
+    positions: Annotated[Sequence[tuple[int, int]], POSITIONS]
+    sought: Annotated[int, U63] = -1
     """Identifies the last offset reset (seek) the reader saw. After a newer one, these offsets are ignored."""
 
 
-@dataclass(slots=True)
+@request(74, "END_TRANSACTION")
 class EndTransaction(Request):
     """Commit or abort a transaction. Retries return the same outcome."""
 
-    KIND = END_TRANSACTION
     transaction: str
-    producer_id: int
-    epoch: int
+    producer_id: Annotated[int, U63]
+    epoch: Annotated[int, U31]
     committed: bool
 
 
-@dataclass(slots=True)
+@request(75, "TRANSACTIONS", read_only=True)
 class Transactions(Request):
     """List the transactions that have not ended."""
 
-    KIND = TRANSACTIONS
 
-
-@dataclass(slots=True)
+@request(76, "DESCRIBE_TRANSACTION", read_only=True)
 class DescribeTransaction(Request):
     """Describe the latest transaction of a transactional id."""
 
-    KIND = DESCRIBE_TRANSACTION
     transaction: str
-
-
-_KEY = (NAME, U63, U31)
-_LEASED = ranges("lease_id first_offset last_offset", TAKE_RANGES_MAX)
-LAYOUTS: tuple[Layout[Any], ...] = (
-    request("BEGIN_TRANSACTION", BeginTransaction, NAME, U31),
-    request("JOIN_TRANSACTION", JoinTransaction, *_KEY, partitions_by_topic),
-    request("TAKE_IN_TRANSACTION", TakeInTransaction, *_KEY, NAME, U31, NAME, _LEASED),
-    request("COMMIT_IN_TRANSACTION", CommitInTransaction, *_KEY, NAME, NAME, U63, NAME, POSITIONS, U63),
-    request("END_TRANSACTION", EndTransaction, *_KEY, boolean),
-    request("TRANSACTIONS", Transactions),
-    request("DESCRIBE_TRANSACTION", DescribeTransaction, NAME),
-)

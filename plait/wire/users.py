@@ -1,101 +1,68 @@
 """Requests for logging in and managing users."""
 
-from __future__ import annotations
+from dataclasses import field
+from typing import Annotated
 
-from dataclasses import dataclass, field
-from typing import Any
-
-from plait.wire.fields import NAME, Layout, boolean, text
-from plait.wire.requests import Request, request
-
-SET_ADMINISTRATOR = 89
-AUTHENTICATE = 90
-CREATE_USER = 91
-LIST_USERS = 92
-SET_PASSWORD = 93
-DELETE_USER = 94
-CREATE_ACCESS_KEY = 108
-LIST_ACCESS_KEYS = 109
-DELETE_ACCESS_KEY = 110
+from plait.wire.declaration import Request, request
+from plait.wire.fields import text
 
 OPTION_SCRAM = "scram"
 """HELLO option: SCRAM's client-first-message, or "" from a client without credentials."""
 
 
-@dataclass(slots=True)
+@request(90, "AUTHENTICATE")
 class Authenticate(Request):
     """Answer the challenge that the broker sent in response to HELLO."""
 
-    KIND = AUTHENTICATE
-    client_final: str = field(repr=False)
+    client_final: Annotated[str, text(2_000)] = field(repr=False)
 
 
-@dataclass(slots=True)
+@request(91, "CREATE_USER")
 class CreateUser(Request):
     """Create a user. A retry with the same hash succeeds."""
 
-    KIND = CREATE_USER
     name: str
     password_hash: str = field(repr=False)
     administrator: bool
 
 
-@dataclass(slots=True)
+@request(92, "LIST_USERS", read_only=True)
 class ListUsers(Request):
-    KIND = LIST_USERS
+    """List the users, without their password hashes."""
 
 
-@dataclass(slots=True)
+@request(93, "SET_PASSWORD")
 class SetPassword(Request):
-    KIND = SET_PASSWORD
     name: str
     password_hash: str = field(repr=False)
 
 
-@dataclass(slots=True)
+@request(89, "SET_ADMINISTRATOR")
 class SetAdministrator(Request):
-    KIND = SET_ADMINISTRATOR
     name: str
     administrator: bool
 
 
-@dataclass(slots=True)
+@request(94, "DELETE_USER")
 class DeleteUser(Request):
-    KIND = DELETE_USER
     name: str
 
 
-@dataclass(slots=True)
+@request(108, "CREATE_ACCESS_KEY")
 class CreateAccessKey(Request):
     """Store an access key that the client generated. A retry with the same secret succeeds."""
 
-    KIND = CREATE_ACCESS_KEY
     user: str
     key_id: str
     secret: str = field(repr=False)
 
 
-@dataclass(slots=True)
+@request(109, "LIST_ACCESS_KEYS", read_only=True)
 class ListAccessKeys(Request):
-    KIND = LIST_ACCESS_KEYS
     user: str
 
 
-@dataclass(slots=True)
+@request(110, "DELETE_ACCESS_KEY")
 class DeleteAccessKey(Request):
-    KIND = DELETE_ACCESS_KEY
     user: str
     key_id: str
-
-
-LAYOUTS: tuple[Layout[Any], ...] = (
-    request("AUTHENTICATE", Authenticate, text(2_000)),
-    request("CREATE_USER", CreateUser, NAME, text(), boolean),
-    request("LIST_USERS", ListUsers),
-    request("SET_PASSWORD", SetPassword, NAME, text()),
-    request("SET_ADMINISTRATOR", SetAdministrator, NAME, boolean),
-    request("DELETE_USER", DeleteUser, NAME),
-    request("CREATE_ACCESS_KEY", CreateAccessKey, NAME, text(), text()),
-    request("LIST_ACCESS_KEYS", ListAccessKeys, NAME),
-    request("DELETE_ACCESS_KEY", DeleteAccessKey, NAME, text()),
-)

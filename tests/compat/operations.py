@@ -14,7 +14,7 @@ from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
 from node.state.handlers.table import declaration_of
 from plait.wire.errors import BadRequest
-from plait.wire.layouts import READ_ONLY, parse_request
+from plait.wire.layouts import parse_request
 
 
 def plain(value):
@@ -60,7 +60,7 @@ def client_request(sample: bytes) -> dict:
     return {
         "bytes": cbor2.dumps(request.head()),
         "request": request,
-        "read only": type(request) in READ_ONLY,
+        "read only": request.READ_ONLY,
         "errors": errors,
     }
 

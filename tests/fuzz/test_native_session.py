@@ -8,10 +8,34 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.broker import GroupAssignment, GroupSummary, PendingPage
-from plait.wire import browse, messages
+from plait.wire import browse, layouts, responses
+from plait.wire.declaration import Request
 from plait.wire.errors import NotFound, Overloaded
 from plait.wire.frames import encode_frame
-from plait.wire.messages import ConsumerGone, Deliver, Failed, Ok, Welcome
+from plait.wire.requests import (
+    Cancel,
+    ChangeClusterSettings,
+    ChangeNode,
+    ClusterSettings,
+    ClusterStatus,
+    Commit,
+    Committed,
+    Consume,
+    Create,
+    Delete,
+    Describe,
+    Fetch,
+    Hello,
+    ListNames,
+    Locate,
+    NewProducer,
+    Ping,
+    Publish,
+    Resize,
+    Settle,
+    Subscriptions,
+)
+from plait.wire.responses import ConsumerGone, Deliver, Failed, Ok, Welcome
 from tests.unit.gateways.native.scripted import (
     Fetched,
     Located,
@@ -34,37 +58,35 @@ TAGS = st.integers(0, 3)
 RANGES = st.lists(st.tuples(NUMBERS, st.integers(0, 10), st.integers(10, 20)), max_size=4)
 
 REQUESTS = st.one_of(
-    st.builds(messages.Hello, CORRELATIONS, namespace=NAMES),
-    st.builds(messages.Ping, CORRELATIONS),
-    st.builds(messages.Create, CORRELATIONS, st.sampled_from(["topic", "queue"]), NAMES, st.just({"lease_ms": 5})),
-    st.builds(messages.Describe, CORRELATIONS, NAMES),
-    st.builds(messages.Delete, CORRELATIONS, NAMES),
-    st.builds(messages.ListNames, CORRELATIONS, st.sampled_from(["topic", "queue", ""])),
-    st.builds(messages.NewProducer, CORRELATIONS),
-    st.builds(messages.Publish, CORRELATIONS, NAMES, st.integers(-1, 3)),
-    st.builds(messages.Fetch, CORRELATIONS, NAMES, NUMBERS, NUMBERS, NUMBERS, NUMBERS),
-    st.builds(messages.Locate, CORRELATIONS, NAMES, NUMBERS, st.sampled_from(["start", "end", 0, 2**40])),
-    st.builds(messages.Commit, CORRELATIONS, NAMES, NAMES, st.lists(st.tuples(NUMBERS, NUMBERS), max_size=3)),
-    st.builds(messages.Committed, CORRELATIONS, NAMES, NAMES),
-    st.builds(messages.Consume, CORRELATIONS, TAGS, NAMES, NAMES, st.integers(1, 10), NUMBERS),
-    st.builds(
-        messages.Settle, CORRELATIONS, TAGS, NUMBERS, st.sampled_from(["ack", "return", "extend"]), NUMBERS, RANGES
-    ),
-    st.builds(messages.Cancel, CORRELATIONS, TAGS),
-    st.builds(messages.Subscriptions, CORRELATIONS, NAMES),
+    st.builds(Hello, CORRELATIONS, namespace=NAMES),
+    st.builds(Ping, CORRELATIONS),
+    st.builds(Create, CORRELATIONS, st.sampled_from(["topic", "queue"]), NAMES, st.just({"lease_ms": 5})),
+    st.builds(Describe, CORRELATIONS, NAMES),
+    st.builds(Delete, CORRELATIONS, NAMES),
+    st.builds(ListNames, CORRELATIONS, st.sampled_from(["topic", "queue", ""])),
+    st.builds(NewProducer, CORRELATIONS),
+    st.builds(Publish, CORRELATIONS, NAMES, st.integers(-1, 3)),
+    st.builds(Fetch, CORRELATIONS, NAMES, NUMBERS, NUMBERS, NUMBERS, NUMBERS),
+    st.builds(Locate, CORRELATIONS, NAMES, NUMBERS, st.sampled_from(["start", "end", 0, 2**40])),
+    st.builds(Commit, CORRELATIONS, NAMES, NAMES, st.lists(st.tuples(NUMBERS, NUMBERS), max_size=3)),
+    st.builds(Committed, CORRELATIONS, NAMES, NAMES),
+    st.builds(Consume, CORRELATIONS, TAGS, NAMES, NAMES, st.integers(1, 10), NUMBERS),
+    st.builds(Settle, CORRELATIONS, TAGS, NUMBERS, st.sampled_from(["ack", "return", "extend"]), NUMBERS, RANGES),
+    st.builds(Cancel, CORRELATIONS, TAGS),
+    st.builds(Subscriptions, CORRELATIONS, NAMES),
     st.builds(browse.Pending, CORRELATIONS, NAMES, NUMBERS, st.just(""), NUMBERS, NUMBERS, NAMES, NUMBERS),
-    st.builds(messages.ClusterStatus, CORRELATIONS),
-    st.builds(messages.Resize, CORRELATIONS, NAMES, st.integers(0, 9), st.integers(0, 9)),
-    st.builds(messages.ClusterSettings, CORRELATIONS),
-    st.builds(messages.ChangeClusterSettings, CORRELATIONS, st.just({"moves": 1}), st.just(["dead_after_s"])),
-    st.builds(messages.ChangeNode, CORRELATIONS, st.integers(1, 9), st.sampled_from(["active", "leaving"])),
+    st.builds(ClusterStatus, CORRELATIONS),
+    st.builds(Resize, CORRELATIONS, NAMES, st.integers(0, 9), st.integers(0, 9)),
+    st.builds(ClusterSettings, CORRELATIONS),
+    st.builds(ChangeClusterSettings, CORRELATIONS, st.just({"moves": 1}), st.just(["dead_after_s"])),
+    st.builds(ChangeNode, CORRELATIONS, st.integers(1, 9), st.sampled_from(["active", "leaving"])),
 )
 PLAIN = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**64), 2**64 - 1) | st.floats() | st.text() | st.binary(),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(), inner, max_size=3),
     max_leaves=8,
 )
-HEADS = st.tuples(st.sampled_from([*messages.REQUESTS, 0, 2, 3, 4, 31, 99]), PLAIN | CORRELATIONS).flatmap(
+HEADS = st.tuples(st.sampled_from([*layouts.REQUESTS, 0, 2, 3, 4, 31, 99]), PLAIN | CORRELATIONS).flatmap(
     lambda start: st.lists(PLAIN | NAMES | TAGS, max_size=7).map(lambda rest: [*start, *rest])
 )
 SMALL = {
@@ -144,9 +166,9 @@ class RandomBroker(ScriptedBroker):
                 gone(Overloaded("moved"))
 
 
-def converse(talk: Talk, broker: RandomBroker, sent: bytes, data: st.DataObject) -> list[messages.Response]:
+def converse(talk: Talk, broker: RandomBroker, sent: bytes, data: st.DataObject) -> list[responses.Response]:
     """Send bytes in pieces, while the broker answers and delivers as it likes; all that is said back."""
-    heard: list[messages.Response] = []
+    heard: list[responses.Response] = []
     at = 0
     while at < len(sent):
         size = data.draw(st.integers(1, max(1, len(sent) - at)), label="piece")
@@ -167,7 +189,7 @@ def converse(talk: Talk, broker: RandomBroker, sent: bytes, data: st.DataObject)
     return heard
 
 
-def check(talk: Talk, broker: RandomBroker, heard: list[messages.Response]) -> None:
+def check(talk: Talk, broker: RandomBroker, heard: list[responses.Response]) -> None:
     """What must hold in the end."""
     assert talk.defects == []
     ends = [number for number, each in enumerate(heard) if isinstance(each, Failed) and each.correlation == 0]
@@ -200,15 +222,13 @@ def test_session_survives_malformed_heads(heads: list[list[Any]], payload: bytes
     check(talk, broker, converse(talk, broker, sent, data))
 
 
-def conversation(requests: list[messages.Request]) -> bytes:
-    return b"".join(frame(each, batch() if isinstance(each, messages.Publish) else b"") for each in requests)
+def conversation(requests: list[Request]) -> bytes:
+    return b"".join(frame(each, batch() if isinstance(each, Publish) else b"") for each in requests)
 
 
 @given(st.lists(REQUESTS, max_size=25), st.data())
 @settings(max_examples=150)
-def test_every_valid_request_is_answered_exactly_once(
-    requests: list[messages.Request], data: st.DataObject
-) -> None:
+def test_every_valid_request_is_answered_exactly_once(requests: list[Request], data: st.DataObject) -> None:
     broker = RandomBroker(data)
     talk = Talk(broker, **SMALL)
     heard = converse(talk, broker, conversation(requests), data)
@@ -220,7 +240,7 @@ def test_every_valid_request_is_answered_exactly_once(
 
 @given(st.lists(REQUESTS, min_size=1, max_size=10), st.data())
 @settings(max_examples=200)
-def test_session_survives_corrupted_requests(requests: list[messages.Request], data: st.DataObject) -> None:
+def test_session_survives_corrupted_requests(requests: list[Request], data: st.DataObject) -> None:
     broker = RandomBroker(data)
     talk = Talk(broker, **SMALL)
     sent = bytearray(conversation(requests))

@@ -25,8 +25,9 @@ from plait.wire.compression import compress, decompress
 from plait.wire.errors import BadRequest, BatchInvalid, RecordTooLarge
 from plait.wire.frames import FrameReader, encode_frame
 from plait.wire.header import CRC_START
-from plait.wire.messages import REQUESTS, parse_request, parse_response
+from plait.wire.layouts import REQUESTS, parse_request
 from plait.wire.records import read_headers
+from plait.wire.responses import parse_response
 
 MAX_BYTES = 1 << 16
 LIMITS = BatchLimits(max_record_bytes=100, max_batch_bytes=4096)

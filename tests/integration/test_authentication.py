@@ -13,7 +13,7 @@ from scramp import ScramClient
 import plait
 from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, environment
 from plait.client import login
-from plait.wire import messages, users
+from plait.wire import requests, responses, users
 from plait.wire.frames import FrameReader, encode_frame
 from tests.integration.clusters import free_port
 from tests.integration.forked_cli import run_cli
@@ -86,11 +86,11 @@ class Raw:
             if not (data := self.socket.recv(4096)):
                 return None
             self._reader.feed(data)
-        return messages.parse_response(*frame)
+        return responses.parse_response(*frame)
 
     def challenge(self, user, password):
         self.scram = ScramClient(["SCRAM-SHA-256"], user, password)
-        [first] = self.ask(messages.Hello(1, options={"scram": self.scram.get_client_first()})).fields
+        [first] = self.ask(requests.Hello(1, options={"scram": self.scram.get_client_first()})).fields
         self.scram.set_server_first(first)
         return first
 
@@ -100,7 +100,7 @@ class Raw:
     def log_in(self, user, password):
         self.challenge(user, password)
         self.scram.set_server_final(self.prove().fields[0])
-        assert isinstance(self.read(), messages.Welcome)
+        assert isinstance(self.read(), responses.Welcome)
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
@@ -156,10 +156,10 @@ def test_failed_logins_are_limited_and_counted_without_locking_out_others(broker
 
 def test_nothing_is_served_before_the_login(broker):
     with Raw(broker) as raw:
-        assert "upgrade the client" in raw.ask(messages.Hello(1)).message
+        assert "upgrade the client" in raw.ask(requests.Hello(1)).message
     with Raw(broker) as raw:
-        assert "client-first" in raw.ask(messages.Hello(1, options={"scram": "nonsense"})).message
-    for request in (users.ListUsers(2), messages.Hello(2), users.Authenticate(2, "c=biws")):
+        assert "client-first" in raw.ask(requests.Hello(1, options={"scram": "nonsense"})).message
+    for request in (users.ListUsers(2), requests.Hello(2), users.Authenticate(2, "c=biws")):
         with Raw(broker) as raw:
             raw.challenge("admin", ADMIN["password"])
             assert raw.ask(request).correlation == 0
@@ -266,7 +266,7 @@ def test_one_node_turns_authentication_on_for_the_cluster(tmp_path):
         for node in nodes:
             node.wait_ready()
         anonymous = stack.enter_context(Raw(nodes[1]))
-        assert isinstance(anonymous.ask(messages.Hello(1)), messages.Welcome)
+        assert isinstance(anonymous.ask(requests.Hello(1)), responses.Welcome)
         prepared = stack.enter_context(plait.blocking.connect(nodes[2].address, **ADMIN))
         queue = prepared.queue("spread", partitions=3)
 

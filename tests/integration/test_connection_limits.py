@@ -15,8 +15,9 @@ import trio
 
 import plait
 from plait.config.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
-from plait.wire import messages
+from plait.wire import requests, responses
 from plait.wire.addresses import split_address
+from plait.wire.kinds import OPTION_HEARTBEAT
 from replication.runtime.poller import Poller
 from replication.runtime.real import KEEPALIVE_IDLE_S, RealNetwork
 from replication.storage.segment_files import OPEN_FILES_MAX
@@ -78,10 +79,10 @@ async def test_silent_exclusive_consumer_frees_its_queue(tmp_path: Path) -> None
         async with await trio.open_tcp_stream(*split_address(ready["native"])) as stream:
             silent = RawClient(stream)
             await silent.send(
-                messages.Hello(1, options={messages.OPTION_HEARTBEAT: True}),
-                messages.Consume(2, 1, "jobs", "", 1, 1_000, {"exclusive": True}),
+                requests.Hello(1, options={OPTION_HEARTBEAT: True}),
+                requests.Consume(2, 1, "jobs", "", 1, 1_000, {"exclusive": True}),
             )
-            while not isinstance(answer := await silent.hear(), messages.Failed):
+            while not isinstance(answer := await silent.hear(), responses.Failed):
                 assert answer is not None
             assert answer.code == "timed_out"
             await queue.publish(b"next")  # committed after the consumer's removal

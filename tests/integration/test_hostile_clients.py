@@ -15,7 +15,7 @@ from node.broker.transactions import TransactionKey
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import coordinator_groups
 from node.node import Node
-from plait.wire import messages
+from plait.wire import requests, responses
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.filters import Filter
 from replication.machine.interface import run_steps
@@ -86,13 +86,13 @@ async def test_pending_requests_of_disconnected_clients_free_their_capacity(
 async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
     async with served_broker(tmp_path, BatchLimits()) as broker:
         publisher, batch = await broker.client(), encode_batch([b"x" * 100_000] * 10, 1_000)
-        await expect(publisher, messages.Create(2, "queue", "jobs", {}))
+        await expect(publisher, requests.Create(2, "queue", "jobs", {}))
         for number in range(40):
-            await expect(publisher, messages.Publish(3 + number, "jobs", 0), payload=batch)
+            await expect(publisher, requests.Publish(3 + number, "jobs", 0), payload=batch)
         silent = await broker.client()
         session = list(broker.gateway._connections.values())[-1]._session
         assert session is not None
-        await silent.send(*[messages.Consume(2 + tag, tag, "jobs", "", 1_000, 0) for tag in range(40)])
+        await silent.send(*[requests.Consume(2 + tag, tag, "jobs", "", 1_000, 0) for tag in range(40)])
         while not session.write_buffer.full:  # noqa: ASYNC110
             await trio.sleep(0.01)
         await broker.check_health()
@@ -104,19 +104,19 @@ async def test_many_fetches_whose_client_does_not_read_take_little_memory(tmp_pa
     limits, count = BatchLimits(max_record_bytes=150_000, max_batch_bytes=200_000), 200
     async with served_broker(tmp_path, limits, fetch_in_flight_bytes=2_000_000) as broker:
         publisher, batch = await broker.client(), encode_batch([b"x" * 150_000], 1_000)
-        await expect(publisher, messages.Create(2, "topic", "events", {}))
+        await expect(publisher, requests.Create(2, "topic", "events", {}))
         for number in range(count):
-            await expect(publisher, messages.Publish(3 + number, "events", 0), payload=batch)
+            await expect(publisher, requests.Publish(3 + number, "events", 0), payload=batch)
         silent = await broker.client()
         session = list(broker.gateway._connections.values())[-1]._session
         assert session is not None
-        await silent.send(*[messages.Fetch(2 + offset, "events", 0, offset, 1, 1_000) for offset in range(count)])
+        await silent.send(*[requests.Fetch(2 + offset, "events", 0, offset, 1, 1_000) for offset in range(count)])
         while not session.write_buffer.full:  # noqa: ASYNC110
             await trio.sleep(0.01)
         await broker.check_health()
         assert session.write_buffer.size_bytes < WRITE_BUFFER_BYTES_HIGH + 2_000_000
         heard = [await silent.hear() for _ in range(count)]
-        assert sorted(each.correlation for each in heard if isinstance(each, messages.Ok)) == list(
+        assert sorted(each.correlation for each in heard if isinstance(each, responses.Ok)) == list(
             range(2, 2 + count)
         )
-        assert all(len(each.payload) == len(batch) for each in heard if isinstance(each, messages.Ok))
+        assert all(len(each.payload) == len(batch) for each in heard if isinstance(each, responses.Ok))

@@ -7,8 +7,8 @@ from contextlib import suppress
 import trio
 
 from cluster.auth.principal import Principal
-from plait.wire import messages
 from plait.wire.frames import encode_frame
+from plait.wire.layouts import REQUESTS
 from tests.integration.virtual_logins import secured
 from tests.unit.gateways.native.scripted import Talk
 
@@ -83,7 +83,7 @@ async def respond(site, user, layout):
 @secured
 async def test_every_request_type_is_guarded(site):
     allowed = {word: users for users, words in ALLOWED_BY.items() for word in words.split()}
-    layouts = {layout.word: layout for layout in messages.REQUESTS.values()}
+    layouts = {layout.word: layout for layout in REQUESTS.values()}
     assert layouts.keys() == allowed.keys() | FILTERED | NO_RESOURCE, "classify each new request type here"
     everything = dict.fromkeys(RIGHTS, "*")
     await site.user("all", **everything)

@@ -19,7 +19,7 @@ from plait.wire.backup import (
     is_restore_marker,
 )
 from plait.wire.errors import BadRequest
-from plait.wire.messages import Empty, Ok
+from plait.wire.responses import Empty, Ok
 
 
 async def list_definitions(connection: Connection) -> tuple[list[Entry], list[Omitted], bool]:

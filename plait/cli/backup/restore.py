@@ -28,7 +28,8 @@ from plait.cli.common.output import Progress
 from plait.client.partition_transfer import import_page
 from plait.wire.backup import MARKER_PREFIX, BackupStrings
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, StaleGeneration
-from plait.wire.messages import Change, Delete, Described, Empty
+from plait.wire.requests import Change, Delete
+from plait.wire.responses import Described, Empty
 
 T = TypeVar("T")
 REQUESTS_IN_FLIGHT = 16

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import trio
 
-from plait.wire import messages
+from plait.wire import responses
+from plait.wire.declaration import Request
 from plait.wire.frames import FrameReader
+from plait.wire.requests import Hello, Ping
 from tests.unit.gateways.native.scripted import frame
 
 
@@ -14,15 +16,15 @@ class RawClient:
         self.stream = stream
         self._reader = FrameReader(64 << 20)
 
-    async def send(self, *requests: messages.Request, payload: bytes = b"") -> None:
+    async def send(self, *requests: Request, payload: bytes = b"") -> None:
         """Send requests in one write, all with the same payload."""
         await self.stream.send_all(b"".join(frame(request, payload) for request in requests))
 
-    async def hear(self) -> messages.Response | None:
+    async def hear(self) -> responses.Response | None:
         """Return the next response, or None if the broker closed or reset the connection."""
         while True:
             for head, payload in self._reader.frames():
-                return messages.parse_response(head, payload)
+                return responses.parse_response(head, payload)
             try:
                 data = await self.stream.receive_some(65_536)
             except trio.BrokenResourceError:
@@ -31,14 +33,14 @@ class RawClient:
                 return None
             self._reader.feed(bytes(data))
 
-    async def ask(self, request: messages.Request, payload: bytes = b"") -> messages.Response | None:
+    async def ask(self, request: Request, payload: bytes = b"") -> responses.Response | None:
         """Send a request and return the next response."""
         await self.send(request, payload=payload)
         return await self.hear()
 
     async def hello(self, namespace: str = "") -> RawClient:
-        answer = await self.ask(messages.Hello(1, namespace=namespace))
-        assert isinstance(answer, messages.Welcome), answer
+        answer = await self.ask(Hello(1, namespace=namespace))
+        assert isinstance(answer, responses.Welcome), answer
         return self
 
     async def fails(self) -> tuple[int, str] | None:
@@ -46,10 +48,10 @@ class RawClient:
         answer = await self.hear()
         if answer is None:
             return None
-        assert isinstance(answer, messages.Failed), answer
+        assert isinstance(answer, responses.Failed), answer
         assert "Traceback" not in answer.message
         return answer.correlation, answer.code
 
     async def is_served(self) -> bool:
         """Whether a PING is answered."""
-        return isinstance(await self.ask(messages.Ping(4_000_000_000)), messages.Ok)
+        return isinstance(await self.ask(Ping(4_000_000_000)), responses.Ok)

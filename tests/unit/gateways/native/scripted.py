@@ -11,15 +11,17 @@ from cluster.admission.limit_log import LimitCounts, LimitLog
 from cluster.auth.principal import ANONYMOUS
 from cluster.catalogue.machine import Catalogue
 from gateways.native.counters import Counters
+from gateways.native.handlers.table import HANDLERS
 from gateways.native.limits import GatewayLimits
-from gateways.native.requests import HANDLERS
 from gateways.native.session import Session
 from node.broker import BrokerSession, TopicInfo
 from node.broker.access.control import AccessControl
-from plait.wire import messages
+from plait.wire import responses
 from plait.wire.batch import BatchLimits, encode_batch
+from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.frames import FrameReader, encode_frame
+from plait.wire.requests import Hello
 from replication.runtime.promise import Promise
 
 
@@ -194,7 +196,7 @@ class Talk:
         )
         self._reader = FrameReader(64 << 20)
         if hello:
-            assert isinstance(self.say(messages.Hello(1))[0], messages.Welcome)
+            assert isinstance(self.say(Hello(1))[0], responses.Welcome)
 
     def peer_host(self) -> str:
         return "127.0.0.1"
@@ -211,19 +213,19 @@ class Talk:
     def on_internal_error(self, error: Exception) -> None:
         self.defects.append(error)
 
-    def say(self, *requests: messages.Request, payload: bytes = b"") -> list[messages.Response]:
+    def say(self, *requests: Request, payload: bytes = b"") -> list[responses.Response]:
         """Send requests in one chunk and return the immediate responses."""
         self.session.receive(b"".join(frame(request, payload) for request in requests))
         return self.heard()
 
-    def heard(self) -> list[messages.Response]:
+    def heard(self) -> list[responses.Response]:
         """Drain the write buffer and parse the responses."""
         while data := self.session.write_buffer.take():
             self._reader.feed(bytes(data))
-        return [messages.parse_response(head, payload) for head, payload in self._reader.frames()]
+        return [responses.parse_response(head, payload) for head, payload in self._reader.frames()]
 
 
-def frame(request: messages.Request, payload: bytes = b"") -> bytes:
+def frame(request: Request, payload: bytes = b"") -> bytes:
     return b"".join(encode_frame(request.head(), [payload] if payload else []))
 
 
@@ -231,9 +233,9 @@ def batch(*values: bytes) -> bytes:
     return encode_batch(values or (b"one",), 1_700_000_000_000)
 
 
-def errors(answers: Sequence[messages.Response]) -> list[tuple[int, str]]:
+def errors(answers: Sequence[responses.Response]) -> list[tuple[int, str]]:
     """(correlation, code) of the ERROR frames."""
-    return [(each.correlation, each.code) for each in answers if isinstance(each, messages.Failed)]
+    return [(each.correlation, each.code) for each in answers if isinstance(each, responses.Failed)]
 
 
 def error_of(kind: type[PlaitError], message: str = "no") -> PlaitError:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import messages
+from plait.wire import requests, responses
 from plait.wire.batch import BatchLimits
+from plait.wire.declaration import Request
 from plait.wire.errors import NotFound
-from plait.wire.messages import Ok
+from plait.wire.responses import Ok
 from plait.wire.subscribing import FetchMatching
 from replication.runtime.promise import Promise
 from tests.unit.gateways.native.scripted import Asked, Fetched, ScriptedBroker, Talk, batch, errors, give
@@ -23,9 +24,9 @@ def talking(reads: int = 2, **limits: int) -> Talk:
     return Talk(ScriptedBroker(BatchLimits(max_batch_bytes=1_000)), fetch_in_flight_bytes=reads * 1_000, **limits)
 
 
-def fetches(first: int, count: int, wait_ms: int = 50) -> list[messages.Request]:
+def fetches(first: int, count: int, wait_ms: int = 50) -> list[Request]:
     """Build fetches whose partition equals their correlation id."""
-    return [messages.Fetch(number, "t", number, 0, 10, wait_ms) for number in range(first, first + count)]
+    return [requests.Fetch(number, "t", number, 0, 10, wait_ms) for number in range(first, first + count)]
 
 
 def asked(talk: Talk, since: int = 0) -> list[tuple[int, int, int]]:
@@ -41,7 +42,7 @@ def last_fetch(talk: Talk, partition: int, max_bytes: int) -> Asked:
     return next(each for each in reversed(calls) if each.arguments[1::2][:2] == (partition, max_bytes))
 
 
-def numbers(answers: list[messages.Response]) -> list[int]:
+def numbers(answers: list[responses.Response]) -> list[int]:
     return [each.correlation for each in answers if isinstance(each, Ok)]
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from node.broker import SubscriptionInfo
 from node.coordinator.seek_watchers import Position as Where
-from plait.wire import messages
-from plait.wire.messages import Ok
+from plait.wire import requests, responses
+from plait.wire.responses import Ok
 from plait.wire.subscribing import FetchMatching, Position, Seek, Subscribe, Unsubscribe
 from tests.unit.gateways.native.scripted import Talk
 
@@ -13,7 +13,7 @@ from tests.unit.gateways.native.scripted import Talk
 def in_namespace(**answers: object) -> Talk:
     talk = Talk(hello=False)
     talk.broker.answers = {f"subscriptions.{name}": answer for name, answer in answers.items()}
-    talk.say(messages.Hello(1, namespace="ns"))
+    talk.say(requests.Hello(1, namespace="ns"))
     return talk
 
 
@@ -44,13 +44,13 @@ def test_namespace_is_added_and_stripped() -> None:
 
 def test_a_shared_subscription_is_consumed_by_its_full_name() -> None:
     talk = in_namespace()
-    talk.say(messages.Consume(2, 1, "t", "s", 5, 0), messages.Consume(3, 2, "q", "", 5, 0))
+    talk.say(requests.Consume(2, 1, "t", "s", 5, 0), requests.Consume(3, 2, "q", "", 5, 0))
     assert [each.arguments[:2] for each in talk.broker.calls("attach")] == [("ns.t", "ns.s"), ("ns.q", "")]
 
 
 def test_invalid_filter_is_rejected() -> None:
     talk = in_namespace()
     (refused,) = talk.say(FetchMatching(2, "t", 0, 0, 1, 1, False, {"regex": "a"}))
-    assert isinstance(refused, messages.Failed)
+    assert isinstance(refused, responses.Failed)
     assert refused.code == "setting_invalid"
     assert talk.broker.asked == []

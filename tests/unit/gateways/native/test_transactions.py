@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.transactions.table import Decision, ProducerEpoch
 from plait.wire.errors import Unavailable
-from plait.wire.messages import Ok
+from plait.wire.responses import Ok
 from plait.wire.transactions import BeginTransaction, EndTransaction
 from tests.unit.gateways.native.scripted import Talk, error_of, errors
 

@@ -17,16 +17,18 @@ import anyio
 
 from plait.wire import Buffer
 from plait.wire.batch import RecordRun, assign, decompress_body, positions, read_header, run_of
+from plait.wire.declaration import Request
 from plait.wire.errors import NotFound, NotLeader, PlaitError, SequenceOutOfOrder
 from plait.wire.frames import FrameReader
-from plait.wire.messages import (
+from plait.wire.layouts import parse_request
+from plait.wire.queue_admin import Purge
+from plait.wire.requests import (
     Cancel,
     Commit,
     Committed,
     Consume,
     Create,
     Delete,
-    Delivered,
     Describe,
     Fetch,
     Hello,
@@ -35,16 +37,9 @@ from plait.wire.messages import (
     NewProducer,
     Ping,
     Publish,
-    Request,
     Settle,
-    consumer_gone,
-    deliver,
-    failed,
-    ok,
-    parse_request,
-    welcome,
 )
-from plait.wire.queue_admin import Purge
+from plait.wire.responses import Delivered, consumer_gone, deliver, failed, ok, welcome
 
 Verdict = str | PlaitError
 

@@ -15,20 +15,10 @@ from plait.client import accumulator
 from plait.client.connection import DEAD_S
 from plait.client.environment import Outside
 from plait.wire.batch import read_header
+from plait.wire.declaration import Request
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
-from plait.wire.kinds import FEATURE_SEEN
-from plait.wire.messages import (
-    FEATURE_WAIT,
-    Commit,
-    Consume,
-    Create,
-    Delete,
-    Describe,
-    Ping,
-    Publish,
-    Request,
-    Settle,
-)
+from plait.wire.kinds import FEATURE_SEEN, FEATURE_WAIT
+from plait.wire.requests import Commit, Consume, Create, Delete, Describe, Ping, Publish, Settle
 from tests.unit.plait.client.peer import Peer, Verdict
 
 
@@ -586,6 +576,24 @@ async def test_unanswered_read_is_not_an_unknown_outcome(
         peer.script = lambda request: "ignore" if isinstance(request, Describe) else "carry out"
         with pytest.raises(plait.TimedOut):
             await client.describe("orders")
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda client: client.access_keys(user="ann"),
+        lambda client: client.namespaces(),
+        lambda client: client.diagnose("orders"),
+    ],
+    ids=["access_keys", "namespaces", "diagnose"],
+)
+async def test_an_unanswered_read_times_out_with_a_known_outcome(
+    read: Callable, peer: Peer, autojump_clock: trio.testing.MockClock
+) -> None:
+    async with connect(peer, deadline_s=10) as client:
+        peer.script = lambda request: "carry out" if isinstance(request, Ping) else "ignore"
+        with pytest.raises(plait.TimedOut):
+            await read(client)
 
 
 async def test_a_consumer_without_a_connection_times_out_at_the_deadline(

@@ -10,20 +10,18 @@ from plait.client.core import ConnectionCore, ConnectionEnded, Event, ResponseRe
 from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, UnsupportedVersion
 from plait.wire.frames import FrameReader
-from plait.wire.messages import (
+from plait.wire.layouts import parse_request
+from plait.wire.requests import Describe, Hello, Ping
+from plait.wire.responses import (
     ConsumerGone,
     Deliver,
     Delivered,
-    Describe,
-    Hello,
     Ok,
-    Ping,
     Welcome,
     consumer_gone,
     deliver,
     failed,
     ok,
-    parse_request,
     welcome,
 )
 

@@ -15,7 +15,8 @@ from plait.client.environment import Outside
 from plait.client.failover import Failover
 from plait.wire import Buffer
 from plait.wire.errors import NotLeader
-from plait.wire.messages import Consume, Publish, Settle, ok
+from plait.wire.requests import Consume, Publish, Settle
+from plait.wire.responses import ok
 from tests.unit.plait.client.peer import PeerCluster
 
 

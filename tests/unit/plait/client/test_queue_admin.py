@@ -8,8 +8,10 @@ import pytest
 import trio.testing
 
 import plait
-from plait.wire.messages import FEATURE_ID, Delete, Hello, Request
+from plait.wire.declaration import Request
+from plait.wire.kinds import FEATURE_ID
 from plait.wire.queue_admin import Purge
+from plait.wire.requests import Delete, Hello
 from tests.unit.plait.client.peer import Peer, Verdict
 from tests.unit.plait.client.test_client import connect, first_of
 

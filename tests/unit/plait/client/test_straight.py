@@ -14,8 +14,9 @@ import trio.testing
 import plait
 from plait.client.environment import Outside
 from plait.client.leaders import LEADER_AFTER_FORWARDS, LEADER_RETRY_S
+from plait.wire.declaration import Request
 from plait.wire.errors import NotLeader
-from plait.wire.messages import Publish, Request
+from plait.wire.requests import Publish
 from tests.unit.plait.client.peer import PeerCluster, Verdict
 
 

@@ -8,8 +8,10 @@ import trio.testing
 
 import plait
 from plait.wire import Buffer
+from plait.wire.declaration import Request
 from plait.wire.errors import PlaitError
-from plait.wire.messages import Publish, Request, ok
+from plait.wire.requests import Publish
+from plait.wire.responses import ok
 from plait.wire.transactions import BeginTransaction, EndTransaction
 from tests.unit.plait.client.peer import Peer, PeerStream, Verdict
 from tests.unit.plait.client.test_client import connect

@@ -9,11 +9,14 @@ from plait.wire import (
     browse,
     errors,
     exchanges,
-    messages,
+    kinds,
+    layouts,
     partition_transfer,
     permissions,
     queue_admin,
     receive,
+    requests,
+    responses,
     subscribing,
     users,
 )
@@ -21,8 +24,8 @@ from plait.wire.batch import RecordRun
 from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MAX, U32_MAX
 from plait.wire.frames import FrameReader, encode_frame
 from plait.wire.kinds import TAKE_RANGES_MAX
-from plait.wire.messages import (
-    Assigned,
+from plait.wire.layouts import correlation_of, parse_request
+from plait.wire.requests import (
     Cancel,
     Change,
     ChangeClusterSettings,
@@ -32,47 +35,48 @@ from plait.wire.messages import (
     Commit,
     Committed,
     Consume,
-    ConsumerGone,
     Create,
     Delete,
-    Deliver,
-    Delivered,
     Describe,
-    Described,
     DescribeGroup,
-    Empty,
-    Failed,
+    EndPoll,
     Fetch,
-    Fetched,
     Groups,
     Heartbeat,
     Hello,
     Join,
     Leave,
-    Listed,
     ListNames,
     Locate,
-    Located,
     MemberCommit,
     NewProducer,
-    Ok,
     Ping,
+    Publish,
+    Resize,
+    Settle,
+    Subscriptions,
+)
+from plait.wire.responses import (
+    Assigned,
+    ConsumerGone,
+    Deliver,
+    Delivered,
+    Described,
+    Empty,
+    Failed,
+    Fetched,
+    Listed,
+    Located,
+    Ok,
     Positions,
     ProducerCreated,
-    Publish,
     Published,
-    Resize,
     Response,
-    Settle,
     Settled,
-    Subscriptions,
     Welcome,
-    correlation_of,
-    parse_request,
     parse_response,
     read_result,
 )
-from plait.wire.requests import EndPoll
 from plait.wire.transactions import (
     BeginTransaction,
     CommitInTransaction,
@@ -114,7 +118,7 @@ REQUESTS = [
     (Consume(13, 1, "q", "", 50, 30000, {"a": 5}), "88 181e 0d 01 6171 60 1832 197530 a1 6161 05"),
     (Settle(14, 1, 0, "ack", 0, [(9, 3, 4)]), "87 1820 0e 01 00 6361636b 00 81 83090304"),
     (Cancel(15, 1), "83 1821 0f 01"),
-    (messages.Flow(15, 1, True), "84 1824 0f 01 f5"),
+    (requests.Flow(15, 1, True), "84 1824 0f 01 f5"),
     (Subscriptions(16, "t"), "83 1823 10 6174"),
     (Join(17, "s", "m", "c", ["t", "u"], 10000), "87 1828 11 6173 616d 6163 82 6174 6175 192710"),
     (Heartbeat(18, "s", "m", 3, 4, 5000), "87 1829 12 6173 616d 03 04 191388"),
@@ -122,7 +126,7 @@ REQUESTS = [
     (MemberCommit(20, "s", "m", 4, "t", [(0, 5)]), "87 182b 14 6173 616d 04 6174 81 820005"),
     (Groups(21), "82 182c 15"),
     (DescribeGroup(22, "s"), "83 182d 16 6173"),
-    (messages.DeleteGroup(22, "s"), "83 18a4 16 6173"),
+    (requests.DeleteGroup(22, "s"), "83 18a4 16 6173"),
     (
         browse.Peek(23, "q", 0, "", "delivery", 9, 4, 10, "ready", "h", b"v", 0, 7),
         "8e 1832 17 6171 00 60 6864656c6976657279 09 04 0a 657265616479 6168 4176 00 07",
@@ -199,26 +203,26 @@ REQUESTS = [
 OVERLOADED = errors.Overloaded("full", reason="backlog", retry_after_ms=50)
 ANSWERS = [
     (
-        messages.welcome(1, 1, "c1", 2, 3, {"max_frame_bytes": 9}),
+        responses.welcome(1, 1, "c1", 2, 3, {"max_frame_bytes": 9}),
         Welcome(1, 1, "c1", 2, 3, {"max_frame_bytes": 9}),
         "87 02 01 01 626331 02 03 a1 6f6d61785f6672616d655f6279746573 09",
     ),
-    (messages.ok(2), Ok(2, [], memoryview(b"")), "82 03 02"),
-    (messages.ok(3, 7, True), Ok(3, [7, True], memoryview(b"")), "84 03 03 07 f5"),
-    (messages.ok(4, 1, payload=[b"ab", b"c"]), Ok(4, [1], memoryview(b"abc")), "83 03 04 01 | 616263"),
+    (responses.ok(2), Ok(2, [], memoryview(b"")), "82 03 02"),
+    (responses.ok(3, 7, True), Ok(3, [7, True], memoryview(b"")), "84 03 03 07 f5"),
+    (responses.ok(4, 1, payload=[b"ab", b"c"]), Ok(4, [1], memoryview(b"abc")), "83 03 04 01 | 616263"),
     (
-        messages.failed(5, OVERLOADED),
+        responses.failed(5, OVERLOADED),
         Failed(5, "overloaded", "full", {"reason": "backlog", "retry_after_ms": 50}),
         "85 04 05 6a6f7665726c6f61646564 6466756c6c a2 66726561736f6e 676261636b6c6f67"
         "6e72657472795f61667465725f6d73 1832",
     ),
     (
-        messages.deliver(1, 0, [Delivered(9, 1, RUN), Delivered(10, 2, APPENDED)]),
+        responses.deliver(1, 0, [Delivered(9, 1, RUN), Delivered(10, 2, APPENDED)]),
         Deliver(1, 0, [Delivered(9, 1, RUN), Delivered(10, 2, APPENDED)]),
         "85 181f 00 01 00 82 88 09 1864 1906a4 02 03 01 00 05 88 0a 18c8 190708 00 01 02 01 03| 7468726565 6f6e65",
     ),
     (
-        messages.consumer_gone(1, errors.NotFound("deleted")),
+        responses.consumer_gone(1, errors.NotFound("deleted")),
         ConsumerGone(1, "not_found", "deleted"),
         "85 1822 00 01 696e6f745f666f756e64 6764656c65746564",
     ),
@@ -258,16 +262,16 @@ def test_responses_match_golden_bytes_and_round_trip(parts, meaning, encoded):
 
 
 def test_the_tables_of_this_test_are_complete():
-    assert {type(each) for each, _ in REQUESTS} == {each.kind for each in messages.REQUESTS.values()}
-    kinds = {
-        messages.WELCOME,
-        messages.OK,
-        messages.LONG_OK,
-        messages.ERROR,
-        messages.DELIVER,
-        messages.CONSUMER_GONE,
+    assert {type(each) for each, _ in REQUESTS} == {each.kind for each in layouts.REQUESTS.values()}
+    numbers = {
+        responses.WELCOME,
+        responses.OK,
+        responses.LONG_OK,
+        responses.ERROR,
+        responses.DELIVER,
+        responses.CONSUMER_GONE,
     }
-    assert not kinds & set(messages.REQUESTS)
+    assert not numbers & set(layouts.REQUESTS)
 
 
 U32 = [(-1, False), (0, True), (U32_MAX, True), (U32_MAX + 1, False), (True, False), ("1", False), (1.0, False)]
@@ -289,8 +293,8 @@ MAP += [([], False), (None, False)]
 KIND = [("topic", True), ("queue", True), ("stream", False), (1, False)]
 POSITIONS = [
     ([], True),
-    ([[0, 0]] * messages.POSITIONS_MAX, True),
-    ([[0, 0]] * (messages.POSITIONS_MAX + 1), False),
+    ([[0, 0]] * kinds.POSITIONS_MAX, True),
+    ([[0, 0]] * (kinds.POSITIONS_MAX + 1), False),
 ]
 POSITIONS += [
     ([[0]], False),
@@ -309,8 +313,8 @@ RANGES = [
     ({}, False),
 ]
 RANGES += [
-    ([[1, 2, 3]] * messages.SETTLE_RANGES_MAX, True),
-    ([[1, 2, 3]] * (messages.SETTLE_RANGES_MAX + 1), False),
+    ([[1, 2, 3]] * kinds.SETTLE_RANGES_MAX, True),
+    ([[1, 2, 3]] * (kinds.SETTLE_RANGES_MAX + 1), False),
 ]
 VERSION = [(-1, False), (0, True), (255, True), (256, False)]
 OFFSET = [(-1, False), (0, True), (I63_MAX, True), (I63_MAX + 1, False)]
@@ -327,8 +331,8 @@ AT += [(True, False), (None, False), ([], False)]
 
 TOPICS = [
     ([], True),
-    (["t"] * messages.JOIN_TOPICS_MAX, True),
-    (["t"] * (messages.JOIN_TOPICS_MAX + 1), False),
+    (["t"] * kinds.JOIN_TOPICS_MAX, True),
+    (["t"] * (kinds.JOIN_TOPICS_MAX + 1), False),
     ([1], False),
     (["x" * (TEXT_CHARACTERS_MAX + 1)], False),
     ("t", False),
@@ -394,7 +398,7 @@ FIELDS = [
     ),
     (Groups(1), {"correlation": U32[3:]}),
     (DescribeGroup(1, "s"), {"subscription": TEXT}),
-    (messages.DeleteGroup(1, "s"), {"name": TEXT}),
+    (requests.DeleteGroup(1, "s"), {"name": TEXT}),
     (
         browse.Peek(1, "q", 0, "", "offset", 9, 0, 1, "", "", None, 0, 0),
         {
@@ -436,7 +440,7 @@ CASES = [
 
 @pytest.mark.parametrize(("request_", "field", "value", "passes"), CASES)
 def test_each_field_is_held_to_its_type_and_range(request_, field, value, passes):
-    names = [name for name, _ in messages.REQUESTS[request_.KIND].checks]
+    names = [name for name, _ in layouts.REQUESTS[request_.KIND].checks]
     head = request_.head()
     head[1 + names.index(field)] = value
     if passes:
@@ -449,8 +453,8 @@ def test_each_field_is_held_to_its_type_and_range(request_, field, value, passes
 
 @pytest.mark.parametrize("request_", [each for each, _ in REQUESTS])
 def test_a_field_too_few_or_too_many_is_refused(request_):
-    optional = messages.REQUESTS[request_.KIND].optional
-    fields = len(messages.REQUESTS[request_.KIND].checks)
+    optional = layouts.REQUESTS[request_.KIND].optional
+    fields = len(layouts.REQUESTS[request_.KIND].checks)
     for head in (request_.head()[: fields - optional], [*request_.head(), *[0] * (1 + optional)]):
         with pytest.raises(errors.BadRequest, match=r"fields? \(correlation"):
             parse_request(head)
@@ -474,12 +478,12 @@ def test_the_correlation_of_a_bad_head_is_found_if_there_is_one(head, correlatio
 
 def test_full_lists_fit_into_a_head_whatever_their_numbers():
     large = I63_MAX
-    encode_frame(Settle(1, 1, 0, "return", 0, [(large, large, large)] * messages.SETTLE_RANGES_MAX).head())
-    encode_frame(Commit(1, "s" * 1000, "t" * 1000, [(I31_MAX, large)] * messages.POSITIONS_MAX).head())
-    positions = [(I31_MAX, large)] * messages.POSITIONS_MAX
+    encode_frame(Settle(1, 1, 0, "return", 0, [(large, large, large)] * kinds.SETTLE_RANGES_MAX).head())
+    encode_frame(Commit(1, "s" * 1000, "t" * 1000, [(I31_MAX, large)] * kinds.POSITIONS_MAX).head())
+    positions = [(I31_MAX, large)] * kinds.POSITIONS_MAX
     encode_frame(MemberCommit(1, "s" * 1000, "m" * 1000, large, "t" * 1000, positions).head())
     run = RecordRun(large, large, True, large, large, b"")
-    messages.deliver(U32_MAX, I31_MAX, [Delivered(large, large, run)] * messages.DELIVER_RUNS_MAX)
+    responses.deliver(U32_MAX, I31_MAX, [Delivered(large, large, run)] * responses.DELIVER_RUNS_MAX)
 
 
 @pytest.mark.parametrize(
@@ -499,7 +503,7 @@ def test_full_lists_fit_into_a_head_whatever_their_numbers():
     ],
 )
 def test_results_are_typed(result, fields):
-    found = answer(messages.ok(1, *fields))
+    found = answer(responses.ok(1, *fields))
     assert isinstance(found, Ok)
     assert read_result(type(result), found) == result
     with pytest.raises(errors.BadRequest):
@@ -511,19 +515,19 @@ def test_results_are_typed(result, fields):
 
 def test_oversized_response_uses_the_long_form():
     descriptions = [{"name": f"queue {n}", "settings": {"lease_ms": 30_000}} for n in range(10_000)]
-    found = answer(messages.ok(1, descriptions))
+    found = answer(responses.ok(1, descriptions))
     assert isinstance(found, Ok)
     assert read_result(Listed, found) == Listed(descriptions)
     assert found.correlation == 1
 
 
 def test_an_error_keeps_its_class_and_details():
-    found = answer(messages.failed(1, OVERLOADED))
+    found = answer(responses.failed(1, OVERLOADED))
     assert isinstance(found, Failed)
     error = found.error()
     assert type(error) is errors.Overloaded
     assert error.retry_after_s == 0.05
-    gone = answer(messages.consumer_gone(1, errors.NotFound("deleted")))
+    gone = answer(responses.consumer_gone(1, errors.NotFound("deleted")))
     assert isinstance(gone, ConsumerGone)
     assert type(gone.error()) is errors.NotFound
 
@@ -532,16 +536,16 @@ def test_an_error_keeps_its_class_and_details():
     "details", [{"what": object(), "kept": 1}, {"what": memoryview(b""), "kept": 1}, {"what": {1: 2}, "kept": 1}]
 )
 def test_details_that_cannot_be_sent_are_left_out(details):
-    found = answer(messages.failed(1, errors.BadRequest("no", **details)))
+    found = answer(responses.failed(1, errors.BadRequest("no", **details)))
     assert found == Failed(1, "bad_request", "no", {"kept": 1})
 
 
 def test_an_error_can_always_be_sent():
     long = errors.BadRequest("x" * 100_000 + "\ud800", why="y" * 100_000)
-    found = answer(messages.failed(1, long))
+    found = answer(responses.failed(1, long))
     assert isinstance(found, Failed)
-    assert found.message == "x" * messages.MESSAGE_CHARACTERS_MAX
-    found = answer(messages.failed(1, errors.BadRequest("\ud800", why="\ud800")))
+    assert found.message == "x" * responses.MESSAGE_CHARACTERS_MAX
+    found = answer(responses.failed(1, errors.BadRequest("\ud800", why="\ud800")))
     assert found == Failed(1, "bad_request", "?", {})
 
 
@@ -553,19 +557,19 @@ ROW = [1, 100, 1700, 0, 1, 1, 0, 3]
     [
         [],
         [99],
-        [messages.OK],
-        [messages.OK, "1"],
-        [messages.LONG_OK, 1],
-        [messages.ERROR, 1, 2, 3, {}],
-        [messages.WELCOME, 1],
-        [messages.CONSUMER_GONE, 0, 1],
-        [messages.DELIVER, 0, 1, 0],
-        [messages.DELIVER, 0, "1", 0, []],
-        [messages.DELIVER, 0, 1, 0, [ROW[:-1]]],
-        [messages.DELIVER, 0, 1, 0, [[*ROW[:-1], 2]]],
-        [messages.DELIVER, 0, 1, 0, [[*ROW[:-1], 4]]],
-        [messages.DELIVER, 0, 1, 0, [[*ROW[:-1], -3]]],
-        [messages.DELIVER, 0, 1, 0, [[1, 100, 1700, -1, 1, 1, 0, 3]]],
+        [responses.OK],
+        [responses.OK, "1"],
+        [responses.LONG_OK, 1],
+        [responses.ERROR, 1, 2, 3, {}],
+        [responses.WELCOME, 1],
+        [responses.CONSUMER_GONE, 0, 1],
+        [responses.DELIVER, 0, 1, 0],
+        [responses.DELIVER, 0, "1", 0, []],
+        [responses.DELIVER, 0, 1, 0, [ROW[:-1]]],
+        [responses.DELIVER, 0, 1, 0, [[*ROW[:-1], 2]]],
+        [responses.DELIVER, 0, 1, 0, [[*ROW[:-1], 4]]],
+        [responses.DELIVER, 0, 1, 0, [[*ROW[:-1], -3]]],
+        [responses.DELIVER, 0, 1, 0, [[1, 100, 1700, -1, 1, 1, 0, 3]]],
     ],
 )
 def test_client_rejects_malformed_responses(head):
@@ -574,11 +578,11 @@ def test_client_rejects_malformed_responses(head):
 
 
 def test_baseline_row_is_valid():
-    found = parse_response([messages.DELIVER, 0, 1, 0, [ROW]], memoryview(b"abc"))
+    found = parse_response([responses.DELIVER, 0, 1, 0, [ROW]], memoryview(b"abc"))
     assert found == Deliver(1, 0, [Delivered(1, 1, RecordRun(100, 1700, False, 0, 1, memoryview(b"abc")))])
 
 
 def test_long_response_must_be_a_list():
     for payload in (b"\x01", b"", b"\x81", b"\xa0"):
         with pytest.raises(errors.BadRequest):
-            parse_response([messages.LONG_OK, 1], memoryview(payload))
+            parse_response([responses.LONG_OK, 1], memoryview(payload))

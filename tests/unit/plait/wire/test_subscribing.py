@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from plait.wire import errors
-from plait.wire.messages import parse_request
+from plait.wire.layouts import parse_request
 
 
 @pytest.mark.parametrize("at", ["middle", -1, True, 1 << 63, None])

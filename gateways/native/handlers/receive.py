@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import ReceivedRecords, ReceiveOptions, Settled
-from plait.wire import Buffer, messages
+from plait.wire import Buffer, responses
 from plait.wire.receive import CancelReceive, Receive, SettleReceived, received
 
 
+@handles(Receive)
 def receive(session: Session, request: Receive, _: memoryview) -> None:
     """Lease messages, long-polling if there are none. Raises LimitReached."""
     session.check_long_poll("receive")
@@ -24,14 +26,16 @@ def receive(session: Session, request: Receive, _: memoryview) -> None:
     session.reply_with(request.correlation, promise, encode, long_poll=True)
 
 
+@handles(CancelReceive)
 def cancel(session: Session, request: CancelReceive, _: memoryview) -> None:
     promise = session.broker.receiver.cancel(request.name, request.request_id)
     session.reply_empty(request.correlation, promise)
 
 
+@handles(SettleReceived)
 def settle(session: Session, request: SettleReceived, _: memoryview) -> None:
     def encode(value: Settled) -> list[Buffer]:
-        return messages.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
+        return responses.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
 
     session.counters.settles += 1
     promise = session.broker.receiver.settle(
@@ -45,6 +49,3 @@ def settle(session: Session, request: SettleReceived, _: memoryview) -> None:
         request.error,
     )
     session.reply_with(request.correlation, promise, encode)
-
-
-HANDLERS: dict[int, Handler] = {Receive.KIND: receive, CancelReceive.KIND: cancel, SettleReceived.KIND: settle}

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import PeekQuery, PendingQuery, TraceQuery
 from plait.wire import browse
 
 
+@handles(browse.Peek)
 def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
     query = PeekQuery(
         request.subscription,
@@ -23,6 +25,7 @@ def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.reader.peek(request.name, request.partition, query))
 
 
+@handles(browse.Pending)
 def pending(session: Session, request: browse.Pending, _: memoryview) -> None:
     query = PendingQuery(
         request.subscription,
@@ -34,14 +37,8 @@ def pending(session: Session, request: browse.Pending, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.reader.pending(request.name, request.partition, query))
 
 
+@handles(browse.Trace)
 def trace(session: Session, request: browse.Trace, _: memoryview) -> None:
     query = TraceQuery(request.subscription, request.offset)
     promise = session.broker.reader.trace(request.name, request.partition, query)
     session.reply(request.correlation, promise)
-
-
-HANDLERS: dict[int, Handler] = {
-    browse.PEEK: peek,
-    browse.PENDING: pending,
-    browse.TRACE: trace,
-}

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import Grant
-from plait.wire import Buffer, messages
+from plait.wire import Buffer, responses
 from plait.wire.permissions import (
     CreateNamespace,
     DeleteNamespace,
@@ -14,6 +15,7 @@ from plait.wire.permissions import (
 )
 
 
+@handles(GrantPermissions, RevokePermissions)
 def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
     permissions = session.broker.permissions
     grant = Grant(request.namespace, request.read, request.write, request.configure)
@@ -23,26 +25,20 @@ def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
         session.reply(request.correlation, permissions.grant(request.user, grant))
 
 
+@handles(CreateNamespace)
 def create_namespace(session: Session, request: CreateNamespace, _: memoryview) -> None:
     def encode(adopted: list[str]) -> list[Buffer]:
-        return messages.ok(request.correlation, {"adopted": adopted})
+        return responses.ok(request.correlation, {"adopted": adopted})
 
     promise = session.broker.permissions.create_namespace(request.name, request.adopt)
     session.reply_with(request.correlation, promise, encode)
 
 
+@handles(ListNamespaces)
 def list_namespaces(session: Session, request: ListNamespaces, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.permissions.namespaces())
 
 
+@handles(DeleteNamespace)
 def delete_namespace(session: Session, request: DeleteNamespace, _: memoryview) -> None:
     session.reply_empty(request.correlation, session.broker.permissions.delete_namespace(request.name))
-
-
-HANDLERS: dict[int, Handler] = {
-    GrantPermissions.KIND: change,
-    RevokePermissions.KIND: change,
-    CreateNamespace.KIND: create_namespace,
-    ListNamespaces.KIND: list_namespaces,
-    DeleteNamespace.KIND: delete_namespace,
-}

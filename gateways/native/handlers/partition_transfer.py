@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
-from plait.wire import messages
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
+from plait.wire import responses
 from plait.wire.partition_transfer import ExportPage, ImportPage
 
 
+@handles(ExportPage)
 def export_page(session: Session, request: ExportPage, _: memoryview) -> None:
     promise = session.broker.transfers.export_page(
         request.name, request.partition, request.export_id, request.offset, request.position
@@ -14,13 +16,11 @@ def export_page(session: Session, request: ExportPage, _: memoryview) -> None:
     session.reply_with(
         request.correlation,
         promise,
-        lambda page: messages.ok(request.correlation, *page[:-1], payload=[page.data]),
+        lambda page: responses.ok(request.correlation, *page[:-1], payload=[page.data]),
     )
 
 
+@handles(ImportPage)
 def import_page(session: Session, request: ImportPage, page: memoryview) -> None:
     promise = session.broker.transfers.import_page(request.name, request.partition, bytes(page), request.hold)
-    session.reply_with(request.correlation, promise, lambda is_done: messages.ok(request.correlation, is_done))
-
-
-HANDLERS: dict[int, Handler] = {ExportPage.KIND: export_page, ImportPage.KIND: import_page}
+    session.reply_with(request.correlation, promise, lambda is_done: responses.ok(request.correlation, is_done))

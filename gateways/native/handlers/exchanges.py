@@ -2,30 +2,36 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import BindingInfo, ExchangeInfo
-from plait.wire import exchanges, messages
+from plait.wire import exchanges, responses
 from replication.runtime.promise import Promise
 
 
+@handles(exchanges.DeclareExchange)
 def declare(session: Session, request: exchanges.DeclareExchange, _: memoryview) -> None:
     flags = request.durable, request.auto_delete, request.internal
     exchange = ExchangeInfo(request.name, request.type, *flags, request.arguments)
     session.reply_empty(request.correlation, session.broker.exchanges.declare(exchange))
 
 
+@handles(exchanges.DeleteExchange)
 def delete(session: Session, request: exchanges.DeleteExchange, _: memoryview) -> None:
     session.reply_empty(request.correlation, session.broker.exchanges.delete(request.name, request.if_unused))
 
 
+@handles(exchanges.DescribeExchange)
 def describe(session: Session, request: exchanges.DescribeExchange, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.exchanges.describe(request.name))
 
 
+@handles(exchanges.ListExchanges)
 def list_exchanges(session: Session, request: exchanges.ListExchanges, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.exchanges.names())
 
 
+@handles(exchanges.Bind, exchanges.Unbind)
 def change_binding(session: Session, request: exchanges.Bind, _: memoryview) -> None:
     broker = session.broker.exchanges
     apply = broker.unbind if isinstance(request, exchanges.Unbind) else broker.bind
@@ -33,10 +39,12 @@ def change_binding(session: Session, request: exchanges.Bind, _: memoryview) -> 
     session.reply_empty(request.correlation, apply(binding, session.client))
 
 
+@handles(exchanges.ListBindings)
 def list_bindings(session: Session, request: exchanges.ListBindings, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.exchanges.bindings(request.source))
 
 
+@handles(exchanges.PublishToExchange)
 def publish(session: Session, request: exchanges.PublishToExchange, payload: memoryview) -> None:
     headers, value = bytes(payload[: request.headers_bytes]), bytes(payload[request.headers_bytes :])
     promise = session.broker.exchanges.publish(
@@ -51,16 +59,4 @@ def publish(session: Session, request: exchanges.PublishToExchange, payload: mem
         session.publishing.in_flight_bytes -= size_bytes
 
     promise.then(release)
-    session.reply_with(correlation, promise, lambda copies: messages.ok(correlation, {"copies": copies}))
-
-
-HANDLERS: dict[int, Handler] = {
-    exchanges.DeclareExchange.KIND: declare,
-    exchanges.DeleteExchange.KIND: delete,
-    exchanges.DescribeExchange.KIND: describe,
-    exchanges.ListExchanges.KIND: list_exchanges,
-    exchanges.Bind.KIND: change_binding,
-    exchanges.Unbind.KIND: change_binding,
-    exchanges.ListBindings.KIND: list_bindings,
-    exchanges.PublishToExchange.KIND: publish,
-}
+    session.reply_with(correlation, promise, lambda copies: responses.ok(correlation, {"copies": copies}))

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import FENCED, Decision, ProducerEpoch, Settled, TransactionKey
-from plait.wire import Buffer, kinds, messages, transactions
+from plait.wire import Buffer, responses, transactions
 from plait.wire.errors import LimitReached
 from replication.runtime.promise import Promise
 
 
+@handles(transactions.BeginTransaction)
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:
     """Begin a transaction. Raises LimitReached if the connection has too many open transactions."""
     limit = session.limits.transactions_max
@@ -29,13 +31,14 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
             session.transactions.pop(request.transaction, None)
 
     def begun(value: ProducerEpoch) -> list[Buffer]:
-        return messages.ok(request.correlation, *value)
+        return responses.ok(request.correlation, *value)
 
     promise = session.broker.transactions.begin(request.transaction, request.timeout_ms)
     promise.then(track)
     session.reply_with(request.correlation, promise, begun)
 
 
+@handles(transactions.JoinTransaction)
 def join(session: Session, request: transactions.JoinTransaction, _: memoryview) -> None:
     """Add partitions to a transaction."""
     partitions = [(name, number) for name, numbers in request.partitions.items() for number in numbers]
@@ -43,10 +46,11 @@ def join(session: Session, request: transactions.JoinTransaction, _: memoryview)
     session.reply_empty(request.correlation, promise)
 
 
+@handles(transactions.TakeInTransaction)
 def acknowledge(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
 
     def settled(value: Settled) -> list[Buffer]:
-        return messages.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
+        return responses.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
 
     promise = session.broker.transactions.acknowledge(
         _key(request),
@@ -58,6 +62,7 @@ def acknowledge(session: Session, request: transactions.TakeInTransaction, _: me
     session.reply_with(request.correlation, promise, settled)
 
 
+@handles(transactions.CommitInTransaction)
 def commit(session: Session, request: transactions.CommitInTransaction, _: memoryview) -> None:
     promise = session.broker.transactions.commit(
         _key(request),
@@ -71,10 +76,11 @@ def commit(session: Session, request: transactions.CommitInTransaction, _: memor
     session.reply_empty(request.correlation, promise)
 
 
+@handles(transactions.EndTransaction)
 def end(session: Session, request: transactions.EndTransaction, _: memoryview) -> None:
 
     def decided(value: Decision) -> list[Buffer]:
-        return messages.ok(request.correlation, {**value._asdict(), "fenced": value.why == FENCED})
+        return responses.ok(request.correlation, {**value._asdict(), "fenced": value.why == FENCED})
 
     if session.transactions.get(request.transaction) == (request.producer_id, request.epoch):
         del session.transactions[request.transaction]
@@ -82,12 +88,14 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
     session.reply_with(request.correlation, promise, decided)
 
 
+@handles(transactions.Transactions)
 def names(session: Session, request: transactions.Transactions, _: memoryview) -> None:
     """List the unfinished transactions in the client's namespace."""
 
     session.reply(request.correlation, session.broker.transactions.names())
 
 
+@handles(transactions.DescribeTransaction)
 def describe(session: Session, request: transactions.DescribeTransaction, _: memoryview) -> None:
     """Describe the most recent transaction with the requested transactional id."""
 
@@ -97,14 +105,3 @@ def describe(session: Session, request: transactions.DescribeTransaction, _: mem
 
 def _key(request: Any) -> TransactionKey:
     return TransactionKey(request.transaction, request.producer_id, request.epoch)
-
-
-HANDLERS: dict[int, Handler] = {
-    kinds.BEGIN_TRANSACTION: begin,
-    kinds.JOIN_TRANSACTION: join,
-    kinds.TAKE_IN_TRANSACTION: acknowledge,
-    kinds.COMMIT_IN_TRANSACTION: commit,
-    kinds.END_TRANSACTION: end,
-    kinds.TRANSACTIONS: names,
-    kinds.DESCRIBE_TRANSACTION: describe,
-}

@@ -2,30 +2,35 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import Position
-from plait.wire import Buffer, messages, subscribing
+from plait.wire import Buffer, responses, subscribing
 
 
+@handles(subscribing.Subscribe)
 def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -> None:
     """Create a shared subscription unless it exists."""
     promise = session.broker.subscriptions.subscribe(request.name, request.subscription, request.settings)
     session.reply(request.correlation, promise)
 
 
+@handles(subscribing.ChangeSubscription)
 def change(session: Session, request: subscribing.ChangeSubscription, _: memoryview) -> None:
     promise = session.broker.subscriptions.change(request.name, request.subscription, request.settings)
     session.reply(request.correlation, promise)
 
 
+@handles(subscribing.Unsubscribe)
 def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryview) -> None:
     promise = session.broker.subscriptions.unsubscribe(request.name, request.subscription, request.shared)
     session.reply_empty(request.correlation, promise)
 
 
+@handles(subscribing.Seek)
 def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
     def encode(positions: list[tuple[int, int]]) -> list[Buffer]:
-        return messages.ok(request.correlation, [list(position) for position in positions])
+        return responses.ok(request.correlation, [list(position) for position in positions])
 
     promise = session.broker.subscriptions.seek(
         request.name,
@@ -38,12 +43,13 @@ def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
     session.reply_with(request.correlation, promise, encode)
 
 
+@handles(subscribing.Position)
 def position(session: Session, request: subscribing.Position, _: memoryview) -> None:
     """Reply with a subscription's committed offsets, optionally waiting for a seek first. Raises LimitReached."""
     session.check_long_poll("ask")
 
     def encode(found: Position) -> list[Buffer]:
-        return messages.ok(request.correlation, found.seek_epoch, [list(each) for each in found.offsets])
+        return responses.ok(request.correlation, found.seek_epoch, [list(each) for each in found.offsets])
 
     promise = session.broker.subscriptions.position(
         request.name,
@@ -52,12 +58,3 @@ def position(session: Session, request: subscribing.Position, _: memoryview) -> 
         min(request.wait_ms, session.limits.fetch_wait_ms_max),
     )
     session.reply_with(request.correlation, promise, encode, long_poll=True)
-
-
-HANDLERS: dict[int, Handler] = {
-    subscribing.SUBSCRIBE: subscribe,
-    subscribing.CHANGE_SUBSCRIPTION: change,
-    subscribing.UNSUBSCRIBE: unsubscribe,
-    subscribing.SEEK: seek,
-    subscribing.POSITION: position,
-}

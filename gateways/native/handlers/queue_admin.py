@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from gateways.native.session import Handler, Session
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
 from node.broker import NO_LIMIT, RedriveSpec
-from plait.wire import Buffer, messages
+from plait.wire import Buffer, responses
 from plait.wire.queue_admin import Claim, Diagnose, Purge, Redrive, Redrives
 
 
+@handles(Claim)
 def claim(session: Session, request: Claim, _: memoryview) -> None:
     session.consumers.claim(request)
 
 
+@handles(Purge)
 def purge(session: Session, request: Purge, _: memoryview) -> None:
 
     def purged(records: int) -> list[Buffer]:
-        return messages.ok(request.correlation, {"records": records})
+        return responses.ok(request.correlation, {"records": records})
 
     promise = session.broker.queues.purge(request.name, request.leased, dict(request.before), request.topic_id)
     session.reply_with(request.correlation, promise, purged)
 
 
+@handles(Redrive)
 def redrive(session: Session, request: Redrive, _: memoryview) -> None:
     """Start moving dead letters back to their source queues or a given target, within the client's namespace."""
     limit = request.limit or NO_LIMIT
@@ -31,20 +35,13 @@ def redrive(session: Session, request: Redrive, _: memoryview) -> None:
     session.reply(request.correlation, promise)
 
 
+@handles(Redrives)
 def redrives(session: Session, request: Redrives, _: memoryview) -> None:
     """Report the progress of a redrive, optionally stopping it first."""
     promise = session.broker.queues.redrives(request.name, request.stop)
     session.reply(request.correlation, promise)
 
 
+@handles(Diagnose)
 def diagnose(session: Session, request: Diagnose, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.overview.diagnose(request.name))
-
-
-QUEUE_ADMIN_HANDLERS: dict[int, Handler] = {
-    Claim.KIND: claim,
-    Diagnose.KIND: diagnose,
-    Purge.KIND: purge,
-    Redrive.KIND: redrive,
-    Redrives.KIND: redrives,
-}

@@ -1,0 +1,118 @@
+"""Handlers for the handshake and login.
+
+    HELLO with client-first      ──>
+                                 <──  OK with server-first
+    AUTHENTICATE, client-final   ──>
+                                 <──  OK with server-final, then WELCOME
+
+While authentication is off, WELCOME follows HELLO directly.
+"""
+
+from __future__ import annotations
+
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
+from plait.wire import requests, responses, users
+from plait.wire.dead_letters import FEATURE_ERROR
+from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError, UnsupportedVersion
+from plait.wire.kinds import (
+    FEATURE_END_POLL,
+    FEATURE_FLOW,
+    FEATURE_ID,
+    FEATURE_NEAREST,
+    FEATURE_PAGES,
+    FEATURE_RECEIVE,
+    FEATURE_SEEK,
+    FEATURE_SEEN,
+    FEATURE_WAIT,
+    OPTION_HEARTBEAT,
+    OPTION_LEADERS,
+    VERSION_MAX,
+    VERSION_MIN,
+)
+from plait.wire.pinning import FEATURE_PINNED
+from replication.runtime.promise import Promise
+
+
+@handles(requests.Hello)
+def hello(session: Session, request: requests.Hello, _: memoryview) -> None:
+    if session.established or session.hello is not None:
+        raise BadRequest("HELLO was already sent on this connection")
+    client_first = request.options.get(users.OPTION_SCRAM)
+    if session.login.required and client_first and isinstance(client_first, str):
+        _challenge(session, request, client_first)
+    else:
+        _admit_anonymous(session, knows_login=client_first is not None)
+        _welcome(session, request)
+
+
+@handles(users.Authenticate)
+def authenticate(session: Session, request: users.Authenticate, _: memoryview) -> None:
+    server_final = session.login.finish_scram(request.client_final)
+    session.write_buffer.append(responses.ok(request.correlation, server_final))
+    assert session.hello is not None, "finish_scram raises unless a challenge was sent"
+    _welcome(session, session.hello)
+
+
+def _admit_anonymous(session: Session, knows_login: bool) -> None:
+    try:
+        session.login.skip()
+    except AuthenticationFailed:
+        if knows_login:
+            raise
+        raise BadRequest(  # an older SDK would report the unknown error code as an internal error
+            "this cluster requires authentication, which this client does not support; upgrade the client and "
+            "give it a user name and password"
+        ) from None
+
+
+def _challenge(session: Session, request: requests.Hello, client_first: str) -> None:
+    def end_on_error(done: Promise[str]) -> None:
+        if isinstance(done.error, PlaitError):
+            session.end(done.error)
+
+    session.hello = request
+    session.reading_paused = True  # until the challenge is in the write buffer
+    promise = session.login.start_scram(client_first)
+    promise.then(end_on_error)
+    session.reply_with(request.correlation, promise, lambda first: responses.ok(request.correlation, first))
+
+
+def _welcome(session: Session, request: requests.Hello) -> None:
+    """Negotiate the protocol version and namespace. Raises UnsupportedVersion or NameInvalid."""
+    version = min(request.max_version, VERSION_MAX)
+    if version < max(request.min_version, VERSION_MIN):
+        raise UnsupportedVersion(
+            f"this broker supports protocol versions {VERSION_MIN} to {VERSION_MAX}, "
+            f"the client {request.min_version} to {request.max_version}; upgrade the older one"
+        )
+    session.establish(request.namespace)
+    session.client_name = request.client
+    session.publishing.leader_hints = request.options.get(OPTION_LEADERS) is True
+    broker = session.node
+    limits = {
+        "max_frame_bytes": session.max_frame_bytes,
+        "max_record_bytes": broker.limits.max_record_bytes,
+        "max_batch_bytes": broker.limits.max_batch_bytes,
+        "features": [
+            FEATURE_SEEN,
+            FEATURE_PINNED,
+            FEATURE_NEAREST,
+            FEATURE_WAIT,
+            FEATURE_SEEK,
+            FEATURE_ID,
+            FEATURE_PAGES,
+            FEATURE_ERROR,
+            FEATURE_FLOW,
+            FEATURE_END_POLL,
+            FEATURE_RECEIVE,
+        ],
+    }
+    if request.options.get(OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
+        session.heartbeat_timeout_s = session.limits.heartbeat_timeout_s
+        limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)
+    session.write_buffer.append(
+        responses.welcome(
+            request.correlation, version, broker.cluster_id, broker.node_id, broker.incarnation, limits
+        )
+    )

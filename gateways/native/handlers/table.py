@@ -1,0 +1,17 @@
+"""The complete table of request handlers."""
+
+from gateways.native.handlers import (  # noqa: F401 - importing a module registers its handlers
+    backup,
+    browse,
+    core,
+    exchanges,
+    handshake,
+    partition_transfer,
+    permissions,
+    queue_admin,
+    receive,
+    subscriptions,
+    transactions,
+    users,
+)
+from gateways.native.handlers.declaration import HANDLERS as HANDLERS

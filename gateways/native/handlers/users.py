@@ -1,0 +1,51 @@
+"""Handlers for users and their access keys."""
+
+from __future__ import annotations
+
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
+from plait.wire import users
+
+
+@handles(users.CreateUser)
+def create_user(session: Session, request: users.CreateUser, _: memoryview) -> None:
+    promise = session.broker.users.create(request.name, request.password_hash, request.administrator)
+    session.reply_empty(request.correlation, promise)
+
+
+@handles(users.ListUsers)
+def list_users(session: Session, request: users.ListUsers, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.users.names())
+
+
+@handles(users.SetPassword)
+def set_password(session: Session, request: users.SetPassword, _: memoryview) -> None:
+    promise = session.broker.users.set_password(request.name, request.password_hash)
+    session.reply_empty(request.correlation, promise)
+
+
+@handles(users.SetAdministrator)
+def set_administrator(session: Session, request: users.SetAdministrator, _: memoryview) -> None:
+    promise = session.broker.users.set_administrator(request.name, request.administrator)
+    session.reply_empty(request.correlation, promise)
+
+
+@handles(users.DeleteUser)
+def delete_user(session: Session, request: users.DeleteUser, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.users.delete(request.name))
+
+
+@handles(users.CreateAccessKey)
+def create_access_key(session: Session, request: users.CreateAccessKey, _: memoryview) -> None:
+    promise = session.broker.users.create_key(request.user, request.key_id, request.secret)
+    session.reply_empty(request.correlation, promise)
+
+
+@handles(users.ListAccessKeys)
+def list_access_keys(session: Session, request: users.ListAccessKeys, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.users.keys(request.user))
+
+
+@handles(users.DeleteAccessKey)
+def delete_access_key(session: Session, request: users.DeleteAccessKey, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.users.delete_key(request.user, request.key_id))
