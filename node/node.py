@@ -38,12 +38,12 @@ from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.access.dead_letter_router import CatalogueRouter
 from node.broker.consumer import Attachments
 from node.broker.dead_letter_drain import AutoDeleter, DeadLetterProbe
-from node.broker.direct_replies import DirectReplies
 from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.facade import Broker
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver
+from node.broker.service import BrokerContext
 from node.broker.topology import Topology
 from node.clock.cluster_clock import ClusterClock
 from node.clock.monitor import ClockMonitor
@@ -526,20 +526,25 @@ class Node:
         )
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)
-        return Broker(
+        context = BrokerContext(
             metadata,
             self._resolver,
             rpc,
-            environment.tasks,
             replicas,
+            peers,
+            environment.tasks,
+            environment.clock,
+            self._settings.limits,
+        )
+        topology = Topology(context, self._announcements, self.store)
+        return Broker(
+            context,
             forwarder,
             consumer_router,
             self._attachments,
             self._exclusives,
-            DirectReplies(peers, self.node_id),
             status,
-            self._settings.limits,
-            Topology(metadata, environment.tasks, self._announcements, self.store),
+            topology,
             self.limits_reached,
         )
 

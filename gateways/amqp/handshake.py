@@ -11,6 +11,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S
 from gateways.amqp.parser import Command
 from gateways.amqp.tables import MALFORMED, decode_table
+from node.broker import BrokerSession
 from plait.version import __version__
 from plait.wire.errors import AuthenticationFailed, NameInvalid, PermissionDenied
 
@@ -115,7 +116,7 @@ def _open(session: Session, method: methods.ConnectionOpen) -> None:
         namespace = access.namespace_of(host, principal.user)
         if namespace and session.login.required and not access.is_registered(namespace):
             raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found")
-        session.broker = session.node.session(principal, namespace)
+        session.broker = BrokerSession(session.node, principal, namespace)
     except NameInvalid as error:
         raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found: {error.message}") from None
     except PermissionDenied:

@@ -18,7 +18,7 @@ from gateways.native.fetch import FetchBudget
 from gateways.native.limits import FRAME_BYTES_MARGIN, LOGIN_BYTES_MAX, GatewayLimits
 from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
-from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker
+from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker, BrokerSession
 from plait.wire import Buffer, responses
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.frames import FrameReader
@@ -79,7 +79,7 @@ class Session:
     ) -> None:
         self.node = broker
         """For the handshake and the connection's lifecycle. Requests use `broker`, which checks permissions."""
-        self.broker = broker.session(ANONYMOUS, "", qualified_names=True)
+        self.broker = BrokerSession(broker, ANONYMOUS, "", qualified_names=True)
         self.limits = limits
         self.counters = counters
         self.max_frame_bytes = broker.limits.max_batch_bytes + FRAME_BYTES_MARGIN
@@ -210,7 +210,7 @@ class Session:
 
     def establish(self, namespace: str) -> None:
         """Complete the handshake. Raises NameInvalid."""
-        opened = self.node.session(self.login.principal, namespace, qualified_names=True)
+        opened = BrokerSession(self.node, self.login.principal, namespace, qualified_names=True)
         self.broker.close()
         self.broker = opened
         self.established = True

@@ -317,7 +317,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if not self.established or login.principal != self.login.principal:
             if self.established:
                 self.broker.close()
-            self.broker = self.node.session(login.principal, "")
+            self.broker = BrokerSession(self.node, login.principal, "")
         self.login.close()
         self.login, self.established, self.logged_in = login, True, True
 

@@ -17,7 +17,7 @@ class Authenticator:
         self._node = context.node
         self._auth = context.node.auth
         self._clock = context.env.clock
-        self._anonymous = context.node.session(ANONYMOUS, "")
+        self._anonymous = BrokerSession(context.node, ANONYMOUS, "")
         self._sessions: dict[str, tuple[Principal, BrokerSession]] = {}  # by user
 
     def authenticate(self, request: Request) -> Awaitable[None] | None:
@@ -65,7 +65,7 @@ class Authenticator:
         for deleted in [name for name in self._sessions if not self._auth.accounts.exists(name)]:
             self._sessions.pop(deleted)[1].close()
         principal = Principal(user)
-        opened = self._sessions[user] = principal, self._node.session(principal, "")
+        opened = self._sessions[user] = principal, BrokerSession(self._node, principal, "")
         return opened
 
 

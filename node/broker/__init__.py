@@ -5,7 +5,6 @@ from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_topic_name
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
-from node.broker.access.permissions import Grant
 from node.broker.access.session import BrokerSession
 from node.broker.access.topology import TopicView
 from node.broker.consumer import Attachment
@@ -17,6 +16,7 @@ from node.broker.exchanges import BindingInfo, ExchangeInfo
 from node.broker.facade import Broker
 from node.broker.glob import compile_glob
 from node.broker.keys import KeyState
+from node.broker.permissions import Grant
 from node.broker.pubsub import SubscriptionKind
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import (

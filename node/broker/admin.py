@@ -13,14 +13,12 @@ from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.overview import ClusterOverview
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
 from node.broker.results import SubscriptionInfo, TopicInfo
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.broker.stuck import explain, explain_stats
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.visibility import CatalogueVisibility
 from node.coordinator.registry import coordinator_groups
-from node.metadata.service import Metadata
 from node.monitoring.totals import in_slices
 from node.partition.describe import (
     PartitionStats,
@@ -30,18 +28,13 @@ from node.partition.describe import (
     partition_stats,
 )
 from node.partition.discard_log import check_dead_letter, missing_dead_letter, warn_dead_letter_sources
-from node.replicas import Replicas
 from node.routing.partitioner import Partitioner
-from node.routing.rpc_client import RpcClient
 from node.rpc.groups import FetchOffsetsRpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
 from node.rpc.stream_groups import GroupBacklogsRpc
 from node.state.handlers import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
-from replication.runtime.environment import Clock, Tasks
-from replication.runtime.promise import Promise
 
 PAGE_PARTITIONS = 500
 """Partitions after which a page of a list ends. Each takes about 1 kB in the response."""
@@ -52,91 +45,139 @@ EXCLUSIVE_RETRY_MS = 20
 """Interval between attempts to create a queue whose name an exclusive queue still holds."""
 
 
-class TopicAdmin:
+class TopicAdmin(BrokerService):
     """Manages topics and queues (`Broker.admin`)."""
 
     def __init__(
         self,
-        metadata: Metadata,
-        resolver: NameResolver,
-        rpc: RpcClient,
-        tasks: Tasks,
-        clock: Clock,
-        replicas: Replicas,
+        context: BrokerContext,
         partitioner: Partitioner,
-        limits: BatchLimits,
         shared: TopicSubscriptions,
         visibility: CatalogueVisibility,
         overview: ClusterOverview,
     ) -> None:
+        super().__init__(context)
         self._overview = overview
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._clock = clock
-        self._replicas = replicas
         self._partitioner = partitioner
-        self._limits = limits
         self._shared = shared
         self._visibility = visibility
 
-    def create(self, kind: str, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+    @spawned("create")
+    async def create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
         """Create a topic or queue. Repeating the call is an error only if the settings differ."""
-        return spawn_request(self._tasks, "create", self._create(kind, name, settings))
+        was_known, started_ms = self._catalogue.topic(name) is not None, self._clock.wall_ms()
+        topic = await self._add_to_catalogue(kind, name, settings)
+        is_new = not was_known and topic.created_ms >= started_ms
+        if self._catalogue.topic_by_id(topic.topic_id) is None:
+            raise NotFound(f"{name} was deleted while it was being created; create it again")
+        await self._replicas.wait_opened(topic)
+        queue = topic.settings
+        if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
+            await self._touch(topic)
+        warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
+        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        return replace(info, warnings=self._pair_warnings(topic) or UNSET) if settings.get("replicas") else info
 
-    def describe(self, name: str, local: bool = False) -> Promise[TopicInfo]:
+    @spawned("describe")
+    async def describe(self, name: str, local: bool = False) -> TopicInfo:
         """Describe a topic or queue with stats from its leaders, or from this node if `local` is set."""
-        return spawn_request(self._tasks, "describe", self._describe(name, local))
+        await self._metadata.read_barrier()
+        topic = self._resolver.find(name)
+        stats = self._local_stats(topic) if local else await self._leader_stats(topic)
+        warning = missing_dead_letter(self._catalogue, topic.settings)
+        stuck = [] if local else explain_stats(topic, stats, QUEUE_SUBSCRIPTION if topic.kind == "queue" else None)
+        return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
 
-    def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
+    @spawned("resize")
+    async def resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
         """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
-        return spawn_request(self._tasks, "resize", self._resize(name, partitions, replicas))
+        await self._metadata.read_barrier()
+        topic = self._resolver.find(name)
+        if topic.kind == "topic" and partitions > len(topic.groups):
+            settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
+            await self._shared.prepare_partitions(topic, partitions)
+        topic = await self._metadata.resize(name, partitions, replicas)
+        if partitions:  # new replicas may have to wait for a node that is down
+            await self._replicas.wait_opened(topic)
+        warnings = self._pair_warnings(topic) + self._deferral_warnings(topic) if replicas else []
+        info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
+        return replace(info, warnings=warnings or UNSET)
 
-    def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> Promise[TopicInfo]:
+    @spawned("change")
+    async def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> TopicInfo:
         """Change settings, and resolve once every partition has applied them.
 
         Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
         attributes are not the `expected` ones.
         """
-        return spawn_request(self._tasks, "change", self._change(name, settings, expected))
+        topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
+        barrier = SettingsBarrierRpc(self._catalogue.version)
+        for number, pending in enumerate([self._rpc.call(group, barrier) for group in topic.groups]):
+            try:
+                await pending.wait()
+            except NotFound:
+                raise
+            except PlaitError as error:
+                raise OutcomeUnknown(
+                    f"the settings of {name} are changed, but partition {number} has not confirmed it "
+                    f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
+                ) from error
+        warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
+        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
 
-    def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
+    @spawned("delete")
+    async def delete(self, name: str, topic_id: int = 0) -> None:
         """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id.
 
         Completes once every connected node knows, so that none acknowledges a later publish to the deleted topic.
         """
-        return spawn_request(self._tasks, "delete", self._delete(name, topic_id))
+        try:
+            topic = await self._metadata.delete(name, topic_id)
+        except NotFound:  # a concurrent request, or an earlier attempt, may have just deleted it
+            await self._visibility.wait()
+            raise
+        self._partitioner.forget(topic.topic_id)
+        warn_dead_letter_sources(self._catalogue, topic.name)
+        await self._replicas.wait_closed(topic)
+        await self._visibility.wait()
 
-    def names(
+    @spawned("list")
+    async def names(
         self, kind: str, after_id: int = -1, is_visible: Callable[[str], bool] = lambda name: True
-    ) -> Promise[list[TopicInfo]]:
+    ) -> list[TopicInfo]:
         """List topics ("topic"), queues ("queue") or both (""), except internal ones.
 
         The list is linearizable. The stats come from this node's replicas and may be stale. Unless `after_id`
         is -1, only one page is returned: the next ones by id, with about PAGE_PARTITIONS partitions.
         """
-        return spawn_request(self._tasks, "list", self._names(kind, after_id, is_visible))
+        await self._metadata.read_barrier()
+        found, partitions = [], 0
+        later = [topic for topic in self._catalogue.topics() if topic.topic_id > after_id]
+        async for topic in in_slices(self._clock, later):
+            if not topic.internal and kind in ("", topic.kind) and is_visible(topic.name):
+                found.append(convert(describe_topic(topic, self._local_stats(topic)), TopicInfo))
+                partitions += len(topic.groups)
+                if after_id >= 0 and partitions >= PAGE_PARTITIONS:
+                    break
+        return found
 
-    def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
+    @spawned("subscriptions")
+    async def subscriptions(self, name: str) -> list[SubscriptionInfo]:
         """List the subscriptions of a topic or queue, with lag or backlog from the leaders."""
-        return spawn_request(self._tasks, "subscriptions", self._subscriptions(name))
-
-    async def _subscriptions(self, name: str) -> list[SubscriptionInfo]:
         await self._metadata.read_barrier()
         topic = self._resolver.find(name)
         stats = await self._leader_stats(topic)
         stored: dict[str, dict[int, int]] = {}
         request = FetchOffsetsRpc("", topic.topic_id)
-        for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._metadata.catalogue)]:
+        for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._catalogue)]:
             stored |= await pending.wait()
         if topic.kind == "topic":  # a Kafka group has lag before its first commit
             stored = {name: {} for name in await self._overview.groups_reading(topic.topic_id)} | stored
-        shared = self._metadata.catalogue.subscriptions.of_topic(topic.topic_id)
+        shared = self._catalogue.subscriptions.of_topic(topic.topic_id)
         found = describe_subscriptions(stats, stored, shared)
         for each in found:
             if each["kind"] == "shared" and each["subscription"] in shared:
-                each |= missing_dead_letter(self._metadata.catalogue, shared[each["subscription"]].settings)
+                each |= missing_dead_letter(self._catalogue, shared[each["subscription"]].settings)
         groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
         described = []
         for info in [*convert(found, list[SubscriptionInfo]), *groups]:
@@ -145,11 +186,7 @@ class TopicAdmin:
         return described
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
-        if (
-            topic.kind != "topic"
-            or len(topic.groups) > 1
-            or self._metadata.catalogue.features < ACCOUNTING_FEATURE
-        ):
+        if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < ACCOUNTING_FEATURE:
             return []
         rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
         return [
@@ -164,29 +201,15 @@ class TopicAdmin:
             for name, unread, pending, consumers, codes in rows
         ]
 
-    async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
-        was_known, started_ms = self._metadata.catalogue.topic(name) is not None, self._clock.wall_ms()
-        topic = await self._add_to_catalogue(kind, name, settings)
-        is_new = not was_known and topic.created_ms >= started_ms
-        if self._metadata.catalogue.topic_by_id(topic.topic_id) is None:
-            raise NotFound(f"{name} was deleted while it was being created; create it again")
-        await self._replicas.wait_opened(topic)
-        queue = topic.settings
-        if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
-            await self._touch(topic)
-        warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
-        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
-        return replace(info, warnings=self._pair_warnings(topic) or UNSET) if settings.get("replicas") else info
-
     def _pair_warnings(self, topic: Topic) -> list[str]:
-        catalogue = self._metadata.catalogue
+        catalogue = self._catalogue
         if catalogue.replication_factor(topic.settings, len(catalogue.nodes())) != 2:
             return []
         return ["with 2 replicas, a partition is unavailable when either node stops; use 3 to survive that"]
 
     def _deferral_warnings(self, topic: Topic) -> list[str]:
         """Warn if a new replication factor cannot take full effect while nodes are down."""
-        catalogue, down = self._metadata.catalogue, self._metadata.unreachable_nodes()
+        catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
         plans = ReplicaPlans(catalogue, lambda node: node not in down)
         for group in topic.groups if down else ():
             assignment = catalogue.assignment(group)
@@ -210,7 +233,7 @@ class TopicAdmin:
             try:
                 return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes)
             except AlreadyExists:
-                existing = self._metadata.catalogue.topic(name)
+                existing = self._catalogue.topic(name)
                 owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
                 if owner in (None, settings.get("exclusive")) or clock.monotonic_ns() >= until_ns:
                     raise
@@ -220,66 +243,6 @@ class TopicAdmin:
         """Mark an auto-delete or expiring queue as used. Raises Unavailable if its deletion has begun."""
         if not await self._rpc.call(topic.groups[0], IdempotentCommandRpc(usage.touch())).wait():
             raise Unavailable(f"{topic.name} is being deleted because it was unused; try again")
-
-    async def _resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
-        await self._metadata.read_barrier()
-        topic = self._resolver.find(name)
-        if topic.kind == "topic" and partitions > len(topic.groups):
-            settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
-            await self._shared.prepare_partitions(topic, partitions)
-        topic = await self._metadata.resize(name, partitions, replicas)
-        if partitions:  # new replicas may have to wait for a node that is down
-            await self._replicas.wait_opened(topic)
-        warnings = self._pair_warnings(topic) + self._deferral_warnings(topic) if replicas else []
-        info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
-        return replace(info, warnings=warnings or UNSET)
-
-    async def _change(self, name: str, settings: dict[str, Any], expected: Expected | None) -> TopicInfo:
-        topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
-        barrier = SettingsBarrierRpc(self._metadata.catalogue.version)
-        for number, pending in enumerate([self._rpc.call(group, barrier) for group in topic.groups]):
-            try:
-                await pending.wait()
-            except NotFound:
-                raise
-            except PlaitError as error:
-                raise OutcomeUnknown(
-                    f"the settings of {name} are changed, but partition {number} has not confirmed it "
-                    f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
-                ) from error
-        warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
-        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
-
-    async def _delete(self, name: str, topic_id: int) -> None:
-        try:
-            topic = await self._metadata.delete(name, topic_id)
-        except NotFound:  # a concurrent request, or an earlier attempt, may have just deleted it
-            await self._visibility.wait()
-            raise
-        self._partitioner.forget(topic.topic_id)
-        warn_dead_letter_sources(self._metadata.catalogue, topic.name)
-        await self._replicas.wait_closed(topic)
-        await self._visibility.wait()
-
-    async def _describe(self, name: str, local: bool) -> TopicInfo:
-        await self._metadata.read_barrier()
-        topic = self._resolver.find(name)
-        stats = self._local_stats(topic) if local else await self._leader_stats(topic)
-        warning = missing_dead_letter(self._metadata.catalogue, topic.settings)
-        stuck = [] if local else explain_stats(topic, stats, QUEUE_SUBSCRIPTION if topic.kind == "queue" else None)
-        return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
-
-    async def _names(self, kind: str, after_id: int, is_visible: Callable[[str], bool]) -> list[TopicInfo]:
-        await self._metadata.read_barrier()
-        found, partitions = [], 0
-        later = [topic for topic in self._metadata.catalogue.topics() if topic.topic_id > after_id]
-        async for topic in in_slices(self._clock, later):
-            if not topic.internal and kind in ("", topic.kind) and is_visible(topic.name):
-                found.append(convert(describe_topic(topic, self._local_stats(topic)), TopicInfo))
-                partitions += len(topic.groups)
-                if after_id >= 0 and partitions >= PAGE_PARTITIONS:
-                    break
-        return found
 
     async def _leader_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from its leader (linearizable)."""

@@ -19,12 +19,10 @@ from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
 from cluster.model.features import AUTHENTICATION_FEATURE
-from node.broker.requests import spawn_request
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
 from plait.wire.passwords import MECHANISM, derive_keys
-from replication.runtime.environment import Clock, Tasks
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 _logger = structlog.get_logger("plait.auth")
 
@@ -37,16 +35,15 @@ CATCH_UP_S = 0.5
 ENABLE_RETRY_MS = 200
 
 
-class Authenticator:
-    def __init__(self, metadata: Metadata, tasks: Tasks, clock: Clock) -> None:
+class Authenticator(BrokerService):
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
         self.failures = {"credentials": 0, "anonymous": 0, "throttled": 0}
         """Refused logins by reason."""
-        self.accounts = metadata.catalogue.accounts
-        self.tasks = tasks
+        self.accounts = self._catalogue.accounts
+        self.tasks = context.tasks
         self.logins: dict[Login, None] = {}
         """The completed logins of open connections."""
-        self._metadata = metadata
-        self._clock = clock
         self._throttle = LoginThrottle()
         self._demanded = False
         self._mechanism: Any = None
@@ -73,7 +70,7 @@ class Authenticator:
                 "refusing all clients until authentication is on",
                 needs=f"a majority of the nodes, and feature level {AUTHENTICATION_FEATURE} on all of them",
             )
-            self.tasks.spawn("enable authentication", self._retry, command)
+            self._tasks.spawn("enable authentication", self._retry, command)
 
     def on_users_changed(self) -> None:
         """Close the connections whose login is no longer valid."""
@@ -113,7 +110,7 @@ class Authenticator:
 
     async def mechanism(self) -> Any:
         if self._mechanism is None:
-            self._mechanism = await self.tasks.offload("auth", _import_mechanism)
+            self._mechanism = await self._tasks.offload("auth", _import_mechanism)
         return self._mechanism
 
     async def catch_up(self) -> bool:
@@ -140,7 +137,7 @@ class Authenticator:
             digest = hmac.digest(self.accounts.decoy_key, (stored + password).encode(), "sha256")
             if not hmac.compare_digest(digest, self._verified.get(user, b"")):
                 verifier = parse_hash(stored) if stored else decoy(self.accounts.decoy_key, user)
-                if not await self.tasks.offload("auth", lambda: _matches(password, verifier)):
+                if not await self._tasks.offload("auth", lambda: _matches(password, verifier)):
                     self.record_failure(source, user, "credentials")
                     return ""
                 self._verified[user] = digest
@@ -202,7 +199,7 @@ class Login:
 
     def start_scram(self, client_first: str) -> Promise[str]:
         """Return the challenge (server-first-message). Unknown users get one too."""
-        return spawn_request(self._auth.tasks, "login", self._challenge(client_first))
+        return spawn(self._auth.tasks, "broker/login", self._challenge(client_first))
 
     def finish_scram(self, client_final: str) -> str:
         """Verify the client's proof, set `principal` and return the broker's proof (server-final-message).

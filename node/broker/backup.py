@@ -20,18 +20,14 @@ from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
 from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_subscription_name
 from node.broker.keys import KeyService
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.broker.strings import StringService, set_operation
 from node.coordinator.group_offsets import GroupOffset
 from node.coordinator.registry import coordinator_groups, coordinator_of
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
 from node.rpc.backup import ListOffsetsRpc
 from node.rpc.groups import CommitOffsetsRpc
 from node.rpc.kafka_groups import CommitGroupOffsetsRpc
 from plait.wire.errors import LimitReached, Unavailable
-from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 
 DEFINITIONS_BYTES_MAX = 76 << 20
@@ -57,45 +53,17 @@ class Page:
     after: str
 
 
-class BackupEntries:
+class BackupEntries(BrokerService):
     """`Broker.backup`. Entries use keys as names, and are returned as a CBOR sequence."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        resolver: NameResolver,
-        rpc: RpcClient,
-        tasks: Tasks,
-        clock: Clock,
-        keys: KeyService,
-        strings: StringService,
-    ) -> None:
-        self._metadata = metadata
-        self._catalogue = metadata.catalogue
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._clock = clock
+    def __init__(self, context: BrokerContext, keys: KeyService, strings: StringService) -> None:
+        super().__init__(context)
         self._keys = keys
         self._strings = strings
 
-    def definitions(self, with_strings: bool) -> Promise[Definitions]:
+    @spawned("backup-definitions")
+    async def definitions(self, with_strings: bool) -> Definitions:
         """List all definitions as of one moment (linearizable). Rejects with LimitReached or Unavailable."""
-        return spawn_request(self._tasks, "backup-definitions", self._definitions(with_strings))
-
-    def offsets(self, coordinator: int, after: str) -> Promise[Page]:
-        """List one page of committed offsets. The first page is (0, "")."""
-        return spawn_request(self._tasks, "backup-offsets", self._offsets(coordinator, after))
-
-    def strings(self, bucket: int, after: str) -> Promise[Page]:
-        """List one page of strings. The first page is (0, "")."""
-        return spawn_request(self._tasks, "backup-strings", self._export_strings(bucket, after))
-
-    def restore(self, entry: bytes) -> Promise[None]:
-        """Restore one entry. Safe to repeat."""
-        return spawn_request(self._tasks, "restore-entry", self._restore(entry))
-
-    async def _definitions(self, with_strings: bool) -> Definitions:
         if self._metadata.lacks_quorum():
             down = self._metadata.unreachable_nodes()
             nodes = (each for each in self._catalogue.nodes() if each.node_id in down)
@@ -121,14 +89,9 @@ class BackupEntries:
             bytes(encoded), unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes())
         )
 
-    async def _export_strings(self, bucket: int, after: str) -> Page:
-        await self._keys.refresh()
-        bucket, after, values = await self._strings.export(bucket, after)
-        key_of = self._strings.key_of
-        entries = (StringEntry(key_of(name), each.data, each.deadline_ms) for name, each in values.items())
-        return Page(b"".join(map(encode_entry, entries)), bucket, after)
-
-    async def _offsets(self, coordinator: int, after: str) -> Page:
+    @spawned("backup-offsets")
+    async def offsets(self, coordinator: int, after: str) -> Page:
+        """List one page of committed offsets. The first page is (0, "")."""
         check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         coordinators = coordinator_groups(self._catalogue)
         if coordinator >= len(coordinators):
@@ -145,7 +108,13 @@ class BackupEntries:
                     entries.append(OffsetsEntry(group.name, topic.name, rows, not group.expires, group.is_kafka))
         return Page(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
 
-    async def _restore(self, payload: bytes) -> None:
+    def strings(self, bucket: int, after: str) -> Promise[Page]:
+        """List one page of strings. The first page is (0, "")."""
+        return self._spawn("backup-strings", self._export_strings(bucket, after))
+
+    @spawned("restore-entry")
+    async def restore(self, payload: bytes) -> None:
+        """Restore one entry. Safe to repeat."""
         check_features(FEATURES, self._catalogue.features)  # fails a restore before it has changed anything
         match entry := decode_entry(payload):
             case OffsetsEntry():
@@ -163,6 +132,13 @@ class BackupEntries:
                 avoid = self._metadata.unreachable_nodes()
                 for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
                     await self._metadata.submit(command)
+
+    async def _export_strings(self, bucket: int, after: str) -> Page:
+        await self._keys.refresh()
+        bucket, after, values = await self._strings.export(bucket, after)
+        key_of = self._strings.key_of
+        entries = (StringEntry(key_of(name), each.data, each.deadline_ms) for name, each in values.items())
+        return Page(b"".join(map(encode_entry, entries)), bucket, after)
 
     async def _restore_strings(self, entries: list[StringEntry]) -> None:
         await self._keys.refresh()

@@ -10,13 +10,11 @@ from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import check_features
 from cluster.model.names import check_subscription_name
-from node.broker.requests import spawn_request
+from node.broker.service import BrokerService, spawned
 from node.coordinator.classic_coordinator import Caller, Joined, Synced
 from node.coordinator.group_reports import GroupReport
 from node.coordinator.registry import coordinator_groups, coordinator_of
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
-from node.rpc.base import LocalReplicas, Rpc
+from node.rpc.base import Rpc
 from node.rpc.classic_groups import (
     ClassicHeartbeatRpc,
     DeleteGroupRpc,
@@ -27,7 +25,6 @@ from node.rpc.classic_groups import (
     SyncClassicRpc,
 )
 from plait.wire.errors import BadRequest, LimitReached, PlaitError, SettingInvalid
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 
 __all__ = ["Assignment", "Caller", "ClassicGroupService", "GroupReport", "Joined", "MemberProfile", "Synced"]
@@ -44,18 +41,12 @@ MEMBER_ID_CHARACTERS_MAX = 512
 """Maximum length of a member id or an instance id."""
 
 
-class ClassicGroupService:
+class ClassicGroupService(BrokerService):
     """Kafka's classic consumer groups (`Broker.classic_groups`).
 
     A member that must join again gets StaleGeneration, whose `reason` is "unknown_member", "illegal_generation",
     "fenced_instance" or "rebalancing".
     """
-
-    def __init__(self, metadata: Metadata, rpc: RpcClient, tasks: Tasks, replicas: LocalReplicas) -> None:
-        self._metadata = metadata
-        self._rpc = rpc
-        self._tasks = tasks
-        self._replicas = replicas
 
     def issue_id(self, group: str, member_id: str) -> Promise[None]:
         """Allow a new member to join with `member_id`."""
@@ -103,15 +94,11 @@ class ClassicGroupService:
         found = self._call(group, ReportGroupsRpc(group))
         return found.map(lambda reports: self._with_topic_names(reports[0]) if reports else None)
 
-    def coordinated_here(self) -> Promise[list[GroupReport]]:
+    @spawned("groups")
+    async def coordinated_here(self) -> list[GroupReport]:
         """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""
-        return spawn_request(self._tasks, "groups", self._coordinated_here())
-
-    async def _coordinated_here(self) -> list[GroupReport]:
-        catalogue = self._metadata.catalogue
-        check_features(CLASSIC_GROUPS_FEATURE, catalogue.features)
         # Asking every coordinator waits for elections, during which no node would report the groups.
-        pending = {each: self._rpc.call(each, ReportGroupsRpc("")) for each in coordinator_groups(catalogue)}
+        pending = {each: self._rpc.call(each, ReportGroupsRpc("")) for each in coordinator_groups(self._catalogue)}
         found: list[GroupReport] = []
         for raft_group, promise in pending.items():
             reports = await promise.wait()
@@ -121,16 +108,16 @@ class ClassicGroupService:
         return found
 
     def _with_topic_names(self, report: GroupReport) -> GroupReport:
-        topics = map(self._metadata.catalogue.topic_by_id, report.topic_ids)
+        topics = map(self._catalogue.topic_by_id, report.topic_ids)
         return replace(
             report, topics=sorted({*report.topics, *(each.name for each in topics if each is not None)})
         )
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:
-            check_features(CLASSIC_GROUPS_FEATURE, self._metadata.catalogue.features)
+            check_features(CLASSIC_GROUPS_FEATURE, self._catalogue.features)
             check_subscription_name(group)
-            return self._rpc.call(coordinator_of(self._metadata.catalogue, group), request)
+            return self._rpc.call(coordinator_of(self._catalogue, group), request)
         except PlaitError as error:
             return rejected(error)
 

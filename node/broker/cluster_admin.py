@@ -8,51 +8,50 @@ from typing import Any
 from msgspec import convert
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
-from node.broker.requests import spawn_request
 from node.broker.results import ClusterStatus, SettingInfo
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.monitoring.partition_health import partition_name
 from node.monitoring.status import StatusService
 from plait.wire.errors import InUse
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 
 
-class ClusterAdmin:
+class ClusterAdmin(BrokerService):
     """Manages the cluster (`Broker.cluster`)."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, status: StatusService) -> None:
-        self._metadata = metadata
-        self._tasks = tasks
+    def __init__(self, context: BrokerContext, status: StatusService) -> None:
+        super().__init__(context)
         self._status = status
 
     def status(self) -> Promise[ClusterStatus]:
-        collected = spawn_request(self._tasks, "status", self._status.cluster())
+        collected = self._spawn("status", self._status.cluster())
         return collected.map(lambda fields: convert(fields, ClusterStatus))
 
-    def change_node(self, node_id: int, state: str) -> Promise[None]:
+    @spawned("change node")
+    async def change_node(self, node_id: int, state: str) -> None:
         """Set a node's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""
-        return spawn_request(self._tasks, "change node", self._change_node(node_id, state))
-
-    def settings(self) -> Promise[list[SettingInfo]]:
-        return spawn_request(self._tasks, "settings", self._settings())
-
-    def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:
-        """Apply `values`, restore the defaults of the settings named in `reset`, and return all settings.
-
-        If any is invalid, the promise fails with SettingInvalid and nothing changes.
-        """
-        return spawn_request(self._tasks, "change settings", self._change_settings(values, reset))
-
-    async def _change_node(self, node_id: int, state: str) -> None:
         if state == "leaving" and self._metadata.unreachable_nodes():
             await self._metadata.read_barrier()
             self._check_removal(node_id)
         await self._metadata.change_node(node_id, state)
 
+    @spawned("settings")
+    async def settings(self) -> list[SettingInfo]:
+        await self._metadata.read_barrier()
+        return convert(self._catalogue.shared_settings.describe(), list[SettingInfo])
+
+    @spawned("change settings")
+    async def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> list[SettingInfo]:
+        """Apply `values`, restore the defaults of the settings named in `reset`, and return all settings.
+
+        If any is invalid, the promise fails with SettingInvalid and nothing changes.
+        """
+        await self._metadata.change_settings(values, reset)
+        return convert(self._catalogue.shared_settings.describe(), list[SettingInfo])
+
     def _check_removal(self, node_id: int) -> None:
         """Raise InUse if a running node cannot leave while another is down."""
-        catalogue, down = self._metadata.catalogue, self._metadata.unreachable_nodes()
+        catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
         node = catalogue.node(node_id)
         if node is None or node.state == "leaving" or node_id in down:
             return
@@ -63,11 +62,3 @@ class ClusterAdmin:
                     f"{partition_name(catalogue, group)} needs its replica on node {node_id} while "
                     f"{describe_down(down)}; nothing was changed: first start or remove the missing nodes"
                 )
-
-    async def _settings(self) -> list[SettingInfo]:
-        await self._metadata.read_barrier()
-        return convert(self._metadata.catalogue.shared_settings.describe(), list[SettingInfo])
-
-    async def _change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> list[SettingInfo]:
-        await self._metadata.change_settings(values, reset)
-        return convert(self._metadata.catalogue.shared_settings.describe(), list[SettingInfo])

@@ -23,7 +23,7 @@ from node.rpc.partition import CommandRpc, SettleLeasesRpc
 from node.state.handlers import leases
 from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, all_of, rejected
 
 CLAIM_RECORDS_MAX = 10_000
 """Maximum records that one claim request takes over from other consumers."""
@@ -312,24 +312,13 @@ class Attachment:
         on_detached = self.on_detached if not self._closed else None
         self._closed = True
         self._attachments.remove(self)
-        done: Promise[None] = Promise()
         ends = [
             consumer.close(cancelled=cancelled, loss=self._loss(number, seen, excused, keep))
             for number, consumer in enumerate(self._proxies)
         ]
-        left = len(ends)
-
-        def one_done(_: Promise[None]) -> None:
-            nonlocal left
-            left -= 1
-            if left == 0 and on_detached is not None:  # last, since requeuing can produce dead letters
-                on_detached(cancelled).then(done.complete_from)
-            elif left == 0:
-                done.resolve(None)
-
-        for end in ends:
-            end.then(one_done)
-        return done
+        if on_detached is None:
+            return all_of(ends)
+        return all_of(ends).and_then(lambda _: on_detached(cancelled))  # last: requeuing can produce dead letters
 
 
 class Attachments:

@@ -11,17 +11,13 @@ from msgspec import convert
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.features import GROUPS_FEATURE, check_features
 from cluster.model.names import check_subscription_name
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
 from node.broker.results import GroupInfo, GroupSummary
+from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
@@ -38,24 +34,32 @@ class GroupAssignment:
     """Sorted partition numbers by topic, in name order."""
 
 
-class ConsumerGroups:
+class ConsumerGroups(BrokerService):
     """Consumer group membership and commits (`Broker.groups`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-
-    def join(
+    @spawned("join")
+    async def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
-    ) -> Promise[GroupAssignment]:
+    ) -> GroupAssignment:
         """Join or rejoin a group to read `topics`, with session timeout `session_ms`.
 
         The client chooses the `member` id, so a retry adds no second member. Rejects with NotFound, WrongKind,
         NameInvalid, SettingInvalid, LimitReached or NotLeader.
         """
-        return spawn_request(self._tasks, "join", self._join(group, member, client, topics, session_ms))
+        check_features(GROUPS_FEATURE, self._catalogue.features)
+        check_subscription_name(group)
+        _check_member(member, client, session_ms)
+        if not 0 < len(topics) <= MEMBER_TOPICS_MAX:
+            raise LimitReached(
+                f"a group member must read 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}",
+                reason="group_topics",
+            )
+        if any(self._metadata.resolve(name) is None for name in topics):
+            await self._metadata.read_barrier()
+        found = [self._resolver.find(name, "topic") for name in topics]
+        sizes = [(topic.topic_id, len(topic.groups)) for topic in found]
+        request = JoinGroupRpc(group, member, client, sizes, session_ms)
+        return self._with_names(await self._call(group, request).wait())
 
     def heartbeat(
         self, group: str, member: str, acknowledged: int, known: int, wait_ms: int
@@ -65,7 +69,7 @@ class ConsumerGroups:
         Waits up to `wait_ms` while the generation is `known`. `acknowledged` is the last generation whose
         assignment the member has applied. Rejects with StaleGeneration for a non-member, or with NotLeader.
         """
-        return self._named(self._call(group, HeartbeatRpc(group, member, acknowledged, known, wait_ms)))
+        return self._call(group, HeartbeatRpc(group, member, acknowledged, known, wait_ms)).map(self._with_names)
 
     def leave(self, group: str, member: str) -> Promise[None]:
         """Leave a group, which reassigns the member's partitions immediately. Idempotent."""
@@ -93,74 +97,23 @@ class ConsumerGroups:
                     raise NotFound(
                         f"{name} has no partition {number} or no offset {offset}; no position was stored"
                     )
-            known = resolve_seek_epoch(seek_epoch, topic.topic_id, self._metadata.catalogue.features)
+            known = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
         except PlaitError as error:
             return rejected(error)
         return self._call(group, MemberCommitRpc(group, member, generation, topic.topic_id, positions, known))
 
-    def names(self) -> Promise[list[GroupSummary]]:
+    @spawned("groups")
+    async def names(self) -> list[GroupSummary]:
         """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
-        return spawn_request(self._tasks, "groups", self._names())
-
-    def describe(self, group: str) -> Promise[GroupInfo]:
-        """Describe a group's members, assignments and offsets. Rejects with NotFound if it has no members."""
-        return spawn_request(self._tasks, "group", self._describe(group))
-
-    async def _join(
-        self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
-    ) -> GroupAssignment:
-        check_features(GROUPS_FEATURE, self._metadata.catalogue.features)
-        check_subscription_name(group)
-        _check_member(member, client, session_ms)
-        if not 0 < len(topics) <= MEMBER_TOPICS_MAX:
-            raise LimitReached(
-                f"a group member must read 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}",
-                reason="group_topics",
-            )
-        if any(self._metadata.resolve(name) is None for name in topics):
-            await self._metadata.read_barrier()
-        found = [self._resolver.find(name, "topic") for name in topics]
-        sizes = [(topic.topic_id, len(topic.groups)) for topic in found]
-        request = JoinGroupRpc(group, member, client, sizes, session_ms)
-        return self._with_names(await self._call(group, request).wait())
-
-    def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
-        try:
-            return self._rpc.call(coordinator_of(self._metadata.catalogue, group), request)
-        except PlaitError as error:
-            return rejected(error)
-
-    def _named(self, assigned: Promise[MemberAssignment]) -> Promise[GroupAssignment]:
-        promise: Promise[GroupAssignment] = Promise()
-
-        def done(assigned: Promise[MemberAssignment]) -> None:
-            if assigned.error is not None:
-                promise.reject(assigned.error)
-            else:
-                promise.resolve(self._with_names(assigned.result()))
-
-        assigned.then(done)
-        return promise
-
-    def _with_names(self, assigned: MemberAssignment) -> GroupAssignment:
-        """Replace topic ids with names, omitting topics that this node's catalogue lacks."""
-        partitions: dict[str, list[int]] = {}
-        for topic_id, partition in assigned.partitions:
-            topic = self._metadata.catalogue.topic_by_id(topic_id)
-            if topic is not None:
-                partitions.setdefault(topic.name, []).append(partition)
-        return GroupAssignment(assigned.generation, dict(sorted(partitions.items())))
-
-    async def _names(self) -> list[GroupSummary]:
-        pending = [
-            self._rpc.call(each, DescribeGroupsRpc("")) for each in coordinator_groups(self._metadata.catalogue)
-        ]
+        pending = [self._rpc.call(each, DescribeGroupsRpc("")) for each in coordinator_groups(self._catalogue)]
         found = [row for each in pending for row in await each.wait()]
         for row in found:
             row["topics"] = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
         return convert(sorted(found, key=lambda row: str(row["name"])), list[GroupSummary])
 
-    async def _describe(self, name: str) -> GroupInfo:
+    @spawned("group")
+    async def describe(self, name: str) -> GroupInfo:
+        """Describe a group's members, assignments and offsets. Rejects with NotFound if it has no members."""
         check_subscription_name(name)
         found = await self._call(name, DescribeGroupsRpc(name)).wait()
         if not found:
@@ -170,9 +123,24 @@ class ConsumerGroups:
         ]
         return convert({**found[0], "topics": sorted(topics, key=lambda topic: str(topic["name"]))}, GroupInfo)
 
+    def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
+        try:
+            return self._rpc.call(coordinator_of(self._catalogue, group), request)
+        except PlaitError as error:
+            return rejected(error)
+
+    def _with_names(self, assigned: MemberAssignment) -> GroupAssignment:
+        """Replace topic ids with names, omitting topics that this node's catalogue lacks."""
+        partitions: dict[str, list[int]] = {}
+        for topic_id, partition in assigned.partitions:
+            topic = self._catalogue.topic_by_id(topic_id)
+            if topic is not None:
+                partitions.setdefault(topic.name, []).append(partition)
+        return GroupAssignment(assigned.generation, dict(sorted(partitions.items())))
+
     def _name_of(self, topic_id: int) -> str:
         """Return a topic's name, or "" if this node's catalogue lacks it."""
-        topic = self._metadata.catalogue.topic_by_id(topic_id)
+        topic = self._catalogue.topic_by_id(topic_id)
         return topic.name if topic is not None else ""
 
 

@@ -12,17 +12,13 @@ from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATU
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.consumer import Attachment, Attachments
 from node.broker.exclusive_queues import ExclusiveQueues
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
+from node.broker.service import BrokerContext, BrokerService
 from node.broker.subscriptions import TopicSubscriptions
 from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.dispatch.consumer import DEFAULT_DISPATCH_OPTIONS, UNRANKED, DispatchOptions, LeasedRun
-from node.metadata.service import Metadata
 from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
-from node.routing.rpc_client import RpcClient
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import BadRequest, InUse, PlaitError, SettingInvalid
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 
 PREFETCH_RECORDS_MAX = 100_000
@@ -46,24 +42,18 @@ class ConsumerOptions:
     """Consume as in AMQP: leases have no deadline, and consumers take turns record by record."""
 
 
-class ConsumerService:
+class ConsumerService(BrokerService):
     """Validates consumer options and creates attachments (`Broker.consumers`)."""
 
     def __init__(
         self,
-        metadata: Metadata,
-        resolver: NameResolver,
-        rpc: RpcClient,
-        tasks: Tasks,
+        context: BrokerContext,
         consumer_router: ConsumerRouter,
         attachments: Attachments,
         shared: TopicSubscriptions,
         exclusives: ExclusiveQueues,
     ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
+        super().__init__(context)
         self.router = consumer_router
         self._attachments = attachments
         self._shared = shared
@@ -99,7 +89,7 @@ class ConsumerService:
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
         lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
-        if self._metadata.catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
+        if self._catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
             lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
             dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
@@ -119,10 +109,8 @@ class ConsumerService:
         attachment = Attachment(self._rpc, self._attachments, topic.topic_id, subscription, consumer, on_closed)
         if shared is not None:
             consumer_id = self._new_consumer_id()
-            return spawn_request(
-                self._tasks, "attach", self._shared.attach(shared, attachment, consumer_id, topic.groups)
-            )
-        return spawn_request(self._tasks, "attach", attachment.attach(topic.groups))
+            return self._spawn("attach", self._shared.attach(shared, attachment, consumer_id, topic.groups))
+        return self._spawn("attach", attachment.attach(topic.groups))
 
     def find_source(
         self, name: str, subscription: str, options: ConsumerOptions
@@ -137,9 +125,9 @@ class ConsumerService:
     def _check_options(self, topic: Topic, options: ConsumerOptions) -> None:
         """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
         if options.hold:
-            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         if options.priority or options.exclusive:
-            check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
+            check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
         if isinstance(topic.settings, QueueSettings):
             if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
                 raise InUse(

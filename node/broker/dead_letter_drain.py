@@ -19,7 +19,7 @@ from node.rpc.partition import DescribeRpc
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import PlaitError, Unavailable
 from replication.runtime.environment import Tasks
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 
 class DeadLetterProbe:
@@ -68,11 +68,10 @@ class AutoDeleter:
 
     def delete(self, command: DeleteTopic | ExpireSubscription) -> Promise[Any]:
         """Submit a deletion. Rejects with Unavailable while dead letters are pending."""
-        promise: Promise[Any] = Promise()
-        self._tasks.spawn("parting", self._delete, command, promise)
-        return promise
+        drained = spawn(self._tasks, "auto-delete", self._require_drained(command))
+        return drained.and_then(lambda _: self._submit(command))
 
-    async def _delete(self, command: DeleteTopic | ExpireSubscription, promise: Promise[Any]) -> None:
+    async def _require_drained(self, command: DeleteTopic | ExpireSubscription) -> None:
         probe = self.probe
         if probe is None:
             wait = True
@@ -81,6 +80,4 @@ class AutoDeleter:
         else:
             wait = await probe.pending_in_queue(command.topic_id)
         if wait:
-            promise.reject(Unavailable("cannot delete while dead letters are pending; try again"))
-        else:
-            self._submit(command).then(promise.complete_from)
+            raise Unavailable("cannot delete while dead letters are pending; try again")

@@ -11,15 +11,11 @@ from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin import TopicAdmin
 from node.broker.exclusive_queues import ExclusiveQueues
-from node.broker.requests import spawn_request
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
 from node.rpc.queues import QueueCountsRpc
 from node.state.handlers import usage
 from plait.wire.errors import InUse, NotFound, Unavailable
-from replication.runtime.environment import Clock, Tasks
-from replication.runtime.promise import Promise
 
 DELETION_WAIT_MS = 10_000
 """How long a lookup waits for the automatic deletion of a queue to finish."""
@@ -45,46 +41,26 @@ class QueueStatus:
     """Messages that wait to move to the dead-letter queue. They are not part of `ready`."""
 
 
-class DeclaredQueues:
+class DeclaredQueues(BrokerService):
     """Looks up and deletes queues and topics on behalf of a connection (`Broker.declared`)."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        rpc: RpcClient,
-        tasks: Tasks,
-        clock: Clock,
-        admin: TopicAdmin,
-        exclusives: ExclusiveQueues,
-    ) -> None:
-        self._metadata = metadata
-        self._rpc = rpc
-        self._tasks = tasks
-        self._clock = clock
+    def __init__(self, context: BrokerContext, admin: TopicAdmin, exclusives: ExclusiveQueues) -> None:
+        super().__init__(context)
         self._admin = admin
         self._exclusives = exclusives
 
-    def status(self, name: str, client: str, touch: bool) -> Promise[QueueStatus | None]:
+    @spawned("queue-status")
+    async def status(self, name: str, client: str, touch: bool) -> QueueStatus | None:
         """Return the current status, or None if the name is free. `touch` restarts the queue's expiry period.
 
         Waits for an automatic deletion that has begun. Rejects with InUse for another client's exclusive queue.
         """
-        return spawn_request(self._tasks, "queue-status", self._status(name, client, touch))
-
-    def delete(self, name: str, topic_id: int, if_empty: bool) -> Promise[bool]:
-        """Delete a queue if it still exists. Resolves with False if `if_empty` is set and it has ready messages.
-
-        Only the first partition decides that, so check the `status` of a queue with several partitions first.
-        """
-        return spawn_request(self._tasks, "queue-delete", self._delete(name, topic_id, if_empty))
-
-    async def _status(self, name: str, client: str, touch: bool) -> QueueStatus | None:
         clock, pause_ms = self._clock, DELETION_POLL_MS
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         while clock.monotonic_ns() < until_ns:
             await self._metadata.read_barrier()
-            topic = self._metadata.catalogue.topic(name)
+            topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
             owner = topic.settings.exclusive if isinstance(topic.settings, QueueSettings) else None
@@ -97,6 +73,21 @@ class DeclaredQueues:
             await clock.sleep_ms(pause_ms)
             pause_ms = min(2 * pause_ms, DELETION_POLL_MS_MAX)
         raise Unavailable(f"{name} is still being deleted; nothing was done; try again")
+
+    @spawned("queue-delete")
+    async def delete(self, name: str, topic_id: int, if_empty: bool) -> bool:
+        """Delete a queue if it still exists. Resolves with False if `if_empty` is set and it has ready messages.
+
+        Only the first partition decides that, so check the `status` of a queue with several partitions first.
+        """
+        topic = self._catalogue.topic_by_id(topic_id)
+        if topic is None or topic.name != name:
+            return True
+        with suppress(NotFound):  # a queue that is marked for deletion also deletes itself
+            if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
+                return False
+            await self._admin.delete(name, topic_id).wait()
+        return True
 
     async def _count(self, topic: Topic, touch: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
@@ -112,16 +103,6 @@ class DeclaredQueues:
         settings = settings_to_mapping(topic.settings)
         dead_letters = sum(each.dead_letters for each in counts)
         return QueueStatus(topic.topic_id, topic.kind, settings, ready, consumers, leased, delayed, dead_letters)
-
-    async def _delete(self, name: str, topic_id: int, if_empty: bool) -> bool:
-        topic = self._metadata.catalogue.topic_by_id(topic_id)
-        if topic is None or topic.name != name:
-            return True
-        with suppress(NotFound):  # a queue that is marked for deletion also deletes itself
-            if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
-                return False
-            await self._admin.delete(name, topic_id).wait()
-        return True
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())

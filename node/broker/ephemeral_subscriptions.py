@@ -28,7 +28,7 @@ class EphemeralSubscriptions(Actor):
         self, host: Host, catalogue: Catalogue, delete: Callable[[ExpireSubscription], Promise[Any]]
     ) -> None:
         """`delete` submits a deletion, and rejects while dead letters are pending."""
-        super().__init__(host, "vanishing")
+        super().__init__(host, "ephemeral subscriptions")
         self._catalogue = catalogue
         self._delete = delete
         self._leads = False

@@ -8,7 +8,7 @@ from zlib import crc32
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import record_limit_bytes
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService
 from node.routing.accumulator import (
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
@@ -17,8 +17,7 @@ from node.routing.accumulator import (
     too_many_waiting_error,
 )
 from node.routing.publish_forwarder import FlowControl, PublishForwarder, retry_delay_ns
-from node.routing.rpc_client import RpcClient
-from plait.wire.batch import BatchLimits, packed_headers, read_headers
+from plait.wire.batch import packed_headers, read_headers
 from plait.wire.builder import Headers
 from plait.wire.checks import NO_KEY, check_header_count, too_large
 from plait.wire.delivery import DELAY, TIME_MS_MAX, read_delivery
@@ -26,7 +25,6 @@ from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, PlaitErr
 from plait.wire.partitioning import partition_for_key
 from plait.wire.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
 from plait.wire.varint import read_varint, varint
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, all_of, rejected, resolved
 
 HEADERS_CACHED = 512
@@ -72,17 +70,13 @@ class _Held(NamedTuple):
     promise: Promise[int]
 
 
-class ExchangePublisher:
+class ExchangePublisher(BrokerService):
     """Publishes single messages (`Broker.exchange_publisher`). A session's `exchanges.publish` routes them."""
 
-    def __init__(
-        self, metadata: Metadata, tasks: Tasks, forwarder: PublishForwarder, rpc: RpcClient, limits: BatchLimits
-    ) -> None:
-        self._metadata = metadata
-        self._tasks = tasks
+    def __init__(self, context: BrokerContext, forwarder: PublishForwarder) -> None:
+        super().__init__(context)
         self._clock = forwarder.host.clock
-        self._limits = limits
-        self._accumulators = Accumulators(forwarder, rpc, metadata.catalogue, limits.max_batch_bytes)
+        self._accumulators = Accumulators(forwarder, context.rpc, self._catalogue, context.limits.max_batch_bytes)
         self._valid_headers: dict[bytes, bytes] = {}
         self.held: dict[str, list[_Held]] = {}
         """By client, the messages that wait for the catalogue to catch up."""

@@ -21,11 +21,9 @@ from cluster.model.definition_commands import (
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.exclusive_queues import ExclusiveQueues
-from node.broker.requests import spawn_request
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.broker.visibility import CatalogueVisibility
-from node.metadata.service import Metadata
 from plait.wire.errors import InUse, NotFound
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 
 
@@ -47,14 +45,13 @@ class BindingInfo(Struct, frozen=True):
     arguments: dict[str, Any] = {}
 
 
-class ExchangeAdmin:
+class ExchangeAdmin(BrokerService):
     def __init__(
-        self, metadata: Metadata, tasks: Tasks, visibility: CatalogueVisibility, exclusives: ExclusiveQueues
+        self, context: BrokerContext, visibility: CatalogueVisibility, exclusives: ExclusiveQueues
     ) -> None:
+        super().__init__(context)
         self._exclusives = exclusives
-        self._metadata = metadata
-        self._tasks = tasks
-        self._definitions = metadata.catalogue.definitions
+        self._definitions = self._catalogue.definitions
         self._visibility = visibility
 
     def declare(self, namespace: str, exchange: ExchangeInfo) -> Promise[None]:
@@ -72,13 +69,13 @@ class ExchangeAdmin:
             flags = exchange.durable, exchange.auto_delete, exchange.internal
             return DeclareExchange(host, exchange.name, exchange.type, *flags, exchange.arguments, 0)
 
-        return spawn_request(self._tasks, "declare exchange", self._change(namespace, command))
+        return self._spawn("declare exchange", self._change(namespace, command))
 
     def delete(self, namespace: str, name: str, if_unused: bool) -> Promise[None]:
         """Delete an exchange, if it exists, and its bindings. Fails with NameInvalid or InUse."""
         check_short_text("exchange name", name)
         change = self._remove(namespace, lambda host: DeleteExchange(host, name, if_unused, 0))
-        return spawn_request(self._tasks, "delete exchange", change)
+        return self._spawn("delete exchange", change)
 
     def bind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
         """Add a binding unless it exists. Fails with NotFound, NameInvalid, BadRequest, LimitReached or InUse."""
@@ -89,7 +86,7 @@ class ExchangeAdmin:
             exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
             return None if exists else Bind(host, *fields, 0)
 
-        return spawn_request(self._tasks, "bind", self._change(namespace, command))
+        return self._spawn("bind", self._change(namespace, command))
 
     def unbind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
         """Remove a binding if it exists. Fails with NameInvalid, BadRequest or InUse."""
@@ -99,7 +96,7 @@ class ExchangeAdmin:
             self._check_owner(binding, client)
             return Unbind(host, *fields, 0)
 
-        return spawn_request(self._tasks, "unbind", self._remove(namespace, command))
+        return self._spawn("unbind", self._remove(namespace, command))
 
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
@@ -114,38 +111,30 @@ class ExchangeAdmin:
                 self._check_owner(BindingInfo(name, queue), "")
             return ConfigureFanout(host, name, queue, create, dict(attributes), 0)
 
-        return spawn_request(self._tasks, "configure fanout", self._change(namespace, command))
+        return self._spawn("configure fanout", self._change(namespace, command))
 
-    def describe(self, namespace: str, name: str, local: bool = False) -> Promise[ExchangeInfo]:
-        async def describe() -> ExchangeInfo:
-            return _exchange_info(self._definitions.exchanges.find(await self._host(namespace, local), name))
+    @spawned("describe exchange")
+    async def describe(self, namespace: str, name: str, local: bool = False) -> ExchangeInfo:
+        return _exchange_info(self._definitions.exchanges.find(await self._host(namespace, local), name))
 
-        return spawn_request(self._tasks, "describe exchange", describe())
-
-    def names(self, namespace: str, local: bool = False) -> Promise[list[ExchangeInfo]]:
+    @spawned("list exchanges")
+    async def names(self, namespace: str, local: bool = False) -> list[ExchangeInfo]:
         """List the exchanges, sorted by name."""
+        host = await self._host(namespace, local)
+        return [_exchange_info(each) for each in self._definitions.exchanges.all(host)]
 
-        async def names() -> list[ExchangeInfo]:
-            host = await self._host(namespace, local)
-            return [_exchange_info(each) for each in self._definitions.exchanges.all(host)]
-
-        return spawn_request(self._tasks, "list exchanges", names())
-
-    def bindings(self, namespace: str, source: str, local: bool = False) -> Promise[list[BindingInfo]]:
+    @spawned("list bindings")
+    async def bindings(self, namespace: str, source: str, local: bool = False) -> list[BindingInfo]:
         """List the bindings of an exchange in creation order. Fails with NotFound."""
-
-        async def bindings() -> list[BindingInfo]:
-            host = await self._host(namespace, local)
-            self._definitions.exchanges.find(host, source)
-            return [
-                BindingInfo(source, each.destination, each.to, each.routing_key, dict(each.arguments))
-                for each in self._definitions.exchanges.bindings.from_exchange(host, source)
-            ]
-
-        return spawn_request(self._tasks, "list bindings", bindings())
+        host = await self._host(namespace, local)
+        self._definitions.exchanges.find(host, source)
+        return [
+            BindingInfo(source, each.destination, each.to, each.routing_key, dict(each.arguments))
+            for each in self._definitions.exchanges.bindings.from_exchange(host, source)
+        ]
 
     def _check_owner(self, binding: BindingInfo, client: str) -> None:
-        topic = self._metadata.catalogue.topic(binding.destination) if binding.to == "queue" else None
+        topic = self._catalogue.topic(binding.destination) if binding.to == "queue" else None
         owner = getattr(topic and topic.settings, "exclusive", None)
         if owner is not None and owner != self._exclusives.owner_id(client):
             raise InUse(f"{binding.destination} is an exclusive queue, which only its own connection can bind")
@@ -159,7 +148,7 @@ class ExchangeAdmin:
     async def _change(self, namespace: str, command_for: Callable[[str], Definition | None]) -> None:
         """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
         command = command_for(await self._host(namespace))
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         if command is not None:
             await self._metadata.submit_nowait(command).wait()
         await self._visibility.wait()

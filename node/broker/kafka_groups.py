@@ -12,12 +12,10 @@ from cluster.consumer_groups.heartbeats import JOIN_EPOCH, SUSPEND_EPOCH, Heartb
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.consumer_groups import MEMBER_CHARACTERS_MAX, MEMBER_CLIENT_CHARACTERS_MAX
-from node.broker.requests import spawn_request
+from node.broker.service import BrokerService, spawned
 from node.coordinator.group_offsets import NO_OFFSET, DeleteGroupOffsets, FetchedOffsets, GroupOffset
 from node.coordinator.offsets import COMMIT_METADATA_BYTES_MAX, COMMIT_POSITIONS_MAX, METADATA_BYTES_MAX
 from node.coordinator.registry import coordinator_of
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.kafka_groups import (
     CommitGroupOffsetsRpc,
@@ -29,7 +27,6 @@ from node.rpc.kafka_groups import (
     MemberDescription,
 )
 from plait.wire.errors import BadRequest, LimitReached, PlaitError
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 
 __all__ = [
@@ -53,13 +50,8 @@ ID_CHARACTERS_MAX = 249
 """Maximum length of an instance id or a rack id."""
 
 
-class KafkaGroups:
+class KafkaGroups(BrokerService):
     """Calls a group's coordinator (`Broker.kafka_groups`)."""
-
-    def __init__(self, metadata: Metadata, rpc: RpcClient, tasks: Tasks) -> None:
-        self._metadata = metadata
-        self._rpc = rpc
-        self._tasks = tasks
 
     def commit(
         self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
@@ -87,18 +79,12 @@ class KafkaGroups:
         """
         return self._call(group, DeleteGroupOffsetsRpc(DeleteGroupOffsets(group, topics)))
 
-    def heartbeat(self, heartbeat: Heartbeat, match: MatchTopics) -> Promise[MemberStatus]:
+    @spawned("heartbeat")
+    async def heartbeat(self, heartbeat: Heartbeat, match: MatchTopics) -> MemberStatus:
         """Send a heartbeat, and update the member's topics if others now match its subscription.
 
         Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`.
         """
-        return spawn_request(self._tasks, "heartbeat", self._heartbeat(heartbeat, match))
-
-    def describe(self, group: str) -> Promise[GroupDescription | None]:
-        """Describe a broker-assigned group. The result is None if there is none with members."""
-        return self._call(group, DescribeConsumerGroupRpc(group))
-
-    async def _heartbeat(self, heartbeat: Heartbeat, match: MatchTopics) -> MemberStatus:
         _check_heartbeat(heartbeat)
         heartbeat = replace(heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX])
         if heartbeat.epoch == JOIN_EPOCH:
@@ -113,11 +99,14 @@ class KafkaGroups:
         topics = match(status.topic_names, status.regex)
         return await self._call(heartbeat.group, ConsumerHeartbeatRpc(replace(heartbeat, topics=topics))).wait()
 
+    def describe(self, group: str) -> Promise[GroupDescription | None]:
+        """Describe a broker-assigned group. The result is None if there is none with members."""
+        return self._call(group, DescribeConsumerGroupRpc(group))
+
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
-        catalogue = self._metadata.catalogue
         try:
-            check_features(ACCOUNTING_FEATURE, catalogue.features)
-            return self._rpc.call(coordinator_of(catalogue, check_subscription_name(group)), request)
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+            return self._rpc.call(coordinator_of(self._catalogue, check_subscription_name(group)), request)
         except PlaitError as error:
             return rejected(error)
 

@@ -22,13 +22,10 @@ from cluster.model.commands import CreateTopic, DeleteTopic
 from cluster.model.key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
 from cluster.model.names import check_topic_name
 from node.broker.admin import TopicAdmin
-from node.broker.requests import spawn_request
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.broker.visibility import CatalogueVisibility
-from node.clock.cluster_clock import ClockStatus
-from node.metadata.service import Metadata
 from node.routing.rpc_client import is_transient
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
-from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
@@ -48,24 +45,13 @@ class KeyState:
     ttl_ms: int | None
 
 
-class KeyService:
+class KeyService(BrokerService):
     """Reads and changes keys, and deletes the expired ones (`Broker.keys`)."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        tasks: Tasks,
-        clock: Clock,
-        admin: TopicAdmin,
-        visibility: CatalogueVisibility,
-        clock_status: ClockStatus,
-    ) -> None:
-        self._metadata = metadata
-        self._catalogue = metadata.catalogue
-        self._table = metadata.catalogue.keys
-        self._tasks = tasks
-        self._clock = clock
-        self._clock_status = clock_status
+    def __init__(self, context: BrokerContext, admin: TopicAdmin, visibility: CatalogueVisibility) -> None:
+        super().__init__(context)
+        self._table = self._catalogue.keys
+        self._clock_status = context.replicas.clock_status
         self._admin = admin
         self._visibility = visibility
         self._removed_version = 0  # the last catalogue version that may have removed a topic
@@ -128,17 +114,38 @@ class KeyService:
             await self._visibility.wait()
             self._visible_version = max(self._visible_version, version)
 
-    def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
+    @spawned("keys-create")
+    async def create_topic(self, name: str, settings: dict[str, Any]) -> None:
         """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
-        return spawn_request(self._tasks, "keys-create", self._create_topic(name, settings))
+        await self._delete_if_expired([name])
+        with suppress(AlreadyExists, NotFound):
+            await self._through_failover(lambda: self._admin.create("topic", name, settings).wait())
 
     def delete_topic(self, topic: Topic) -> Promise[bool]:
         """Delete a topic, and resolve with whether it still existed."""
-        return spawn_request(self._tasks, "keys-delete", self._delete_topic(topic))
+        return self._spawn("keys-delete", self._delete_topic(topic))
 
-    def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
+    @spawned("keys-change")
+    async def change(self, command: ChangeKeys) -> KeyOutcome:
         """Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic."""
-        return spawn_request(self._tasks, "keys-change", self._change(command))
+        check_value(command.value)
+        if command.action == "set":
+            for name in command.names:
+                check_topic_name(name)
+        metadata = self._metadata
+        if not command.topic_id:
+            await self._delete_if_expired(command.names)
+        request = [metadata.node_id, metadata.incarnation, next(self._numbers)]
+        await self._through_failover(
+            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms()))
+        )
+        outcome = self._table.outcome(request)
+        if outcome is None:
+            raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
+        if command.topic_id:  # a node that missed the deadline would accept entries after it
+            await self._delete_if_expired(command.names)
+            await self._visibility.wait()
+        return outcome
 
     async def submit(self, command: ExpireKeys | MoveStrings) -> None:
         """Submit a command that is safe to repeat."""
@@ -159,11 +166,6 @@ class KeyService:
         deadlines = (table.deadlines[name] for name in table.deadlines.keys() - table.strings.keys())
         return min((each for each in deadlines if each > log_time_ms), default=inf)
 
-    async def _create_topic(self, name: str, settings: dict[str, Any]) -> None:
-        await self._delete_if_expired([name])
-        with suppress(AlreadyExists, NotFound):
-            await self._through_failover(lambda: self._admin.create("topic", name, settings).wait())
-
     async def _delete_topic(self, topic: Topic) -> bool:
         may_have_deleted = False
 
@@ -180,26 +182,6 @@ class KeyService:
 
         return await self._through_failover(attempt)
 
-    async def _change(self, command: ChangeKeys) -> KeyOutcome:
-        check_value(command.value)
-        if command.action == "set":
-            for name in command.names:
-                check_topic_name(name)
-        metadata = self._metadata
-        if not command.topic_id:
-            await self._delete_if_expired(command.names)
-        request = [metadata.node_id, metadata.incarnation, next(self._numbers)]
-        await self._through_failover(
-            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms()))
-        )
-        outcome = self._table.outcome(request)
-        if outcome is None:
-            raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
-        if command.topic_id:  # a node that missed the deadline would accept entries after it
-            await self._delete_if_expired(command.names)
-            await self._visibility.wait()
-        return outcome
-
     async def _delete_if_expired(self, names: list[str]) -> None:
         """Free the names that expired topics still hold."""
         now_ms = self._now_ms()
@@ -211,7 +193,7 @@ class KeyService:
             if self._metadata.replica.ready and (names := self._deletable()):
                 with suppress(PlaitError):  # the next search tries again
                     await self._expire(names)
-            await self._sleep(EXPIRY_INTERVAL_MS)
+            await self._clock.sleep_ms(EXPIRY_INTERVAL_MS)
         self._is_expiring = False
 
     def _deletable(self) -> list[str]:
@@ -244,10 +226,7 @@ class KeyService:
                     unknown = error
                 if self._clock.monotonic_ns() >= until_ns:
                     raise unknown or error
-            await self._sleep(RETRY_MS)
-
-    async def _sleep(self, duration_ms: int) -> None:
-        await self._clock.sleep_ms(duration_ms)
+            await self._clock.sleep_ms(RETRY_MS)
 
     def _now_ms(self) -> int:
         log_time_ms, wall_ms = self._catalogue.log_time_ms, self._clock.wall_ms()

@@ -18,16 +18,11 @@ from cluster.model.features import PARITY_FEATURE
 from node.broker.leader_reports import GroupReport, LeaderReports, PartitionReport
 from node.broker.overview_results import ConnectionInfo, Group, GroupOffset, Overview, Stuck, total
 from node.broker.overview_rows import build_destination, group_offsets
-from node.broker.requests import spawn_request
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.broker.stuck import NO_MAJORITY
-from node.groups.leader_cache import LeaderCache
-from node.metadata.service import Metadata
 from node.monitoring.totals import in_slices
-from node.replicas import Replicas
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from replication.peers.channels import Response
-from replication.peers.peers import Peers
-from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
@@ -44,37 +39,35 @@ FALLBACK_MS = 90_000
 """How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
 
 
-class ClusterOverview:
+class ClusterOverview(BrokerService):
     """`Broker.overview`. Its cost depends on the number of partitions, but not on the number of callers."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        tasks: Tasks,
-        clock: Clock,
-        peers: Peers,
-        replicas: Replicas,
-        leaders: LeaderCache,
-    ) -> None:
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
         self.listeners: list[Callable[[int], Iterable[ConnectionInfo]]] = []
         """Each takes this node's id and lists the connections of one gateway."""
-        self.clock = clock
-        self._node_id = metadata.node_id
-        self._metadata = metadata
-        self._catalogue = metadata.catalogue
-        self._tasks = tasks
-        self._peers = peers
-        self._replicas = replicas
-        self._leaders = leaders
-        self._local = LeaderReports(metadata.catalogue, replicas, peers, clock, metadata.node_id)
+        self.clock = context.clock
+        self._node_id = context.metadata.node_id
+        self._leaders = context.rpc.leaders
+        self._local = LeaderReports(
+            self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
+        )
         self._lock = trio.Lock()
         self._cached: Overview | None = None
         self._collected_ns = self._expires_ns = 0
-        peers.serve(CHANNEL, self._serve)
+        context.peers.serve(CHANNEL, self._serve)
 
-    def get(self) -> Promise[Overview]:
+    @spawned("overview")
+    async def get(self) -> Overview:
         """Return the overview, which is cached for CACHE_MS or longer."""
-        return spawn_request(self._tasks, "overview", self._get())
+        async with self._lock:
+            if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
+                began_ns = self.clock.monotonic_ns()
+                self._cached, self._collected_ns = await self._collect(), began_ns
+                partitions = sum(each.partitions for each in self._cached.destinations)
+                cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
+                self._expires_ns = self.clock.monotonic_ns() + cache_ns
+            return self._cached
 
     async def recent(self, wait_ms: int) -> tuple[Overview, int] | None:
         """Return the overview and its age in milliseconds, or the previous one if it takes more than `wait_ms`.
@@ -88,9 +81,11 @@ class ClusterOverview:
             return None
         return self._cached, (now_ns - self._collected_ns) // 1_000_000
 
-    def connections(self) -> Promise[list[ConnectionInfo]]:
+    @spawned("connections")
+    async def connections(self) -> list[ConnectionInfo]:
         """List the client connections of all nodes that respond."""
-        return spawn_request(self._tasks, "connections", self._connections())
+        found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
+        return [each for node in sorted(found) for each in found[node]]
 
     def diagnose(self, name: str) -> Promise[list[Stuck]]:
         """Return why a queue or topic is stuck, according to the overview. Rejects with NotFound."""
@@ -115,16 +110,6 @@ class ClusterOverview:
     def _nodes(self, group: int) -> list[int]:
         own = [self._node_id] if self._replicas.group(group) is not None else []
         return [*self._leaders.replicas(group), *own]
-
-    async def _get(self) -> Overview:
-        async with self._lock:
-            if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
-                began_ns = self.clock.monotonic_ns()
-                self._cached, self._collected_ns = await self._collect(), began_ns
-                partitions = sum(each.partitions for each in self._cached.destinations)
-                cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
-                self._expires_ns = self.clock.monotonic_ns() + cache_ns
-            return self._cached
 
     async def _collect(self) -> Overview:
         """Ask for the committed offsets first, so that the partition leaders can report their ages."""
@@ -174,10 +159,6 @@ class ClusterOverview:
             return "no_quorum"
         return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
 
-    async def _connections(self) -> list[ConnectionInfo]:
-        found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
-        return [each for node in sorted(found) for each in found[node]]
-
     async def _ask(
         self, peers: Iterable[int], request: str, argument: Any, result: type[T], extra_ms: int = 0
     ) -> dict[int, T]:
@@ -209,14 +190,12 @@ class ClusterOverview:
             each for listener in self.listeners async for each in in_slices(self.clock, listener(self._node_id))
         ]
 
-    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        async def respond() -> Response:
-            result = await self._handle(head[0], msgpack.decode(payload))
-            if head[0] == "partitions" and self._catalogue.features < PARITY_FEATURE:
-                result = {group: report[:-1] for group, report in result.items()}  # older nodes refuse `limits`
-            return [], [msgpack.encode(result)]
-
-        return spawn_request(self._tasks, "overview report", respond())
+    @spawned("overview report")
+    async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
+        result = await self._handle(head[0], msgpack.decode(payload))
+        if head[0] == "partitions" and self._catalogue.features < PARITY_FEATURE:
+            result = {group: report[:-1] for group, report in result.items()}  # older nodes refuse `limits`
+        return [], [msgpack.encode(result)]
 
 
 def _group(report: GroupReport, offsets: list[GroupOffset]) -> Group:

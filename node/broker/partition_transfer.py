@@ -5,27 +5,17 @@ from __future__ import annotations
 from typing import TypeVar
 
 from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
-from node.metadata.service import Metadata
+from node.broker.service import BrokerService, spawned
 from node.partition.exporter import ExportedPage
-from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc
 from plait.wire.errors import PlaitError
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 
 
-class PartitionTransfers:
-    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
-        self._tasks = tasks
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-
+class PartitionTransfers(BrokerService):
     def export_page(
         self, name: str, partition: int, export_id: str, offset: int, position: int
     ) -> Promise[ExportedPage]:
@@ -33,22 +23,17 @@ class PartitionTransfers:
         request = ExportPageRpc(export_id, offset, position)
         return self._resolver.retry_if_stale(lambda: self._call(name, partition, request))
 
-    def import_page(self, name: str, partition: int, page: bytes, hold: bool) -> Promise[bool]:
+    @spawned("import")
+    async def import_page(self, name: str, partition: int, page: bytes, hold: bool) -> bool:
         """Import a page, idempotently. Resolves with whether the partition is complete."""
-
-        async def run() -> bool:
-            await self._metadata.read_barrier()
-            check_features(
-                FEATURES, self._metadata.catalogue.features
-            )  # a page may hold any state of this version
-            request = ImportPageRpc(page, hold, self._metadata.catalogue.version)
-            return bool(await self._call(name, partition, request).wait())
-
-        return spawn_request(self._tasks, "import", run())
+        await self._metadata.read_barrier()
+        check_features(FEATURES, self._catalogue.features)  # a page may hold any state of this version
+        request = ImportPageRpc(page, hold, self._catalogue.version)
+        return bool(await self._call(name, partition, request).wait())
 
     def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
         try:
-            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
             group = self._resolver.raft_group(name, partition, "")
         except PlaitError as error:
             return rejected(error)

@@ -7,56 +7,38 @@ from functools import partial
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
-from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.partition.dead_letter_mover import TargetPartition
 from node.partition.publish import PUBLISH_WAIT_MS, Published
 from node.records.validation import BatchValidator, batch_limits, check_batch, valid_timestamps
-from node.replicas import Replicas
 from node.routing.ordered_lanes import OrderedLanes
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import FlowControl, PublishForwarder
-from node.routing.rpc_client import RpcClient
 from node.rpc.dedup import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
-from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
+from plait.wire.batch import BatchHeader, read_header, validate
 from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError
-from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
 
 REDRIVE_WAIT_MS = 200
 """How long a batch moved out of a dead-letter queue waits on backpressure. Short, so other targets can proceed."""
 
 
-class Publisher:
+class Publisher(BrokerService):
     """Publishes clients' record batches (`Broker.publisher`)."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        resolver: NameResolver,
-        rpc: RpcClient,
-        tasks: Tasks,
-        replicas: Replicas,
-        forwarder: PublishForwarder,
-        partitioner: Partitioner,
-        limits: BatchLimits,
-    ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._replicas = replicas
+    def __init__(self, context: BrokerContext, forwarder: PublishForwarder, partitioner: Partitioner) -> None:
+        super().__init__(context)
         self._forwarder = forwarder
         self._lanes = OrderedLanes(forwarder)
         self._partitioner = partitioner
-        self._limits = limits
-        self._validator = BatchValidator(tasks)
+        self._validator = BatchValidator(context.tasks)
 
     def new_producer(self) -> Promise[tuple[int, int]]:
         """Allocate (producer id, epoch) for an idempotent producer. Ids are never reused."""
-        return spawn_request(self._tasks, "producer", self._metadata.new_producer())
+        return self._spawn("producer", self._metadata.new_producer())
 
     def publish(
         self,
@@ -76,25 +58,22 @@ class Publisher:
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
         return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms, flow))
 
-    def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
+    @spawned("originals")
+    async def originals(self, name: str, dedup_ids: list[str]) -> Originals:
         """Find the first messages that were published with deduplication ids, within the queue's window."""
-
-        async def find() -> Originals:
-            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
-            found: Originals = {}
-            for group in self._resolver.find(name).groups:
-                found |= await self._rpc.call(group, FindOriginalsRpc(dedup_ids)).wait()
-            return found
-
-        return spawn_request(self._tasks, "originals", find())
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        found: Originals = {}
+        for group in self._resolver.find(name).groups:
+            found |= await self._rpc.call(group, FindOriginalsRpc(dedup_ids)).wait()
+        return found
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Return (node id, client address) of the partition's leader, or (0, "") if it is local or unknown."""
-        topic = self._metadata.catalogue.topic(name)
+        topic = self._catalogue.topic(name)
         if topic is None or partition >= len(topic.groups) or self._replicas.leads(topic.groups[partition]):
             return 0, ""
         leader = self._rpc.leaders.node(topic.groups[partition])
-        node = self._metadata.catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
+        node = self._catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
         return (leader, node.native) if node is not None and node.native else (0, "")
 
     def client_gone(self, client: str) -> None:
@@ -117,7 +96,7 @@ class Publisher:
         except PlaitError as error:
             return rejected(error)
         timestamps = valid_timestamps(topic.settings, self._forwarder.host.clock.wall_ms)
-        features = self._metadata.catalogue.features
+        features = self._catalogue.features
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
         if flow is not None and isinstance(full := checked.error, Overloaded):

@@ -16,12 +16,9 @@ from msgspec import msgpack
 
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from node.broker.glob import compile_glob
-from node.broker.requests import spawn_request
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.peers import Peers
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "pubsub"
@@ -47,16 +44,14 @@ Deliver = Callable[[SubscriptionKind, bytes, bytes, bytes], bool]
 """Takes the subscription's kind and name, the channel and the message. Returns whether the client took it."""
 
 
-class PubSub:
+class PubSub(BrokerService):
     """This node's subscribers, and delivery to those of all nodes (`Broker.pubsub`)."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers) -> None:
-        self._metadata = metadata
-        self._tasks = tasks
-        self._peers = peers
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
         self._subscribers: dict[tuple[str, SubscriptionKind], dict[bytes, dict[Deliver, None]]] = {}
         self._patterns: dict[tuple[str, bytes], re.Pattern[bytes]] = {}
-        peers.serve(CHANNEL, self._serve)
+        context.peers.serve(CHANNEL, self._serve)
 
     def subscribe(self, namespace: str, kind: SubscriptionKind, name: bytes, deliver: Deliver) -> None:
         """Raises BadRequest if the name is too long, and LimitReached if there are too many patterns."""
@@ -90,7 +85,7 @@ class PubSub:
         async def total() -> int:
             return local + sum(int(head[0]) for head, _ in await _responses(calls))
 
-        return spawn_request(self._tasks, "pubsub publish", total()) if calls else resolved(local)
+        return self._spawn("pubsub publish", total()) if calls else resolved(local)
 
     def count(
         self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None
@@ -104,10 +99,10 @@ class PubSub:
                 counts.update(msgpack.decode(payload, type=dict[bytes, int]))
             return counts
 
-        return spawn_request(self._tasks, "pubsub count", total())
+        return self._spawn("pubsub count", total())
 
     def _call_peers(self, head: list[Any], payload: bytes) -> list[Promise[ReceivedResponse]]:
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         return [
             self._peers.call(node, CHANNEL, head, [payload], PEER_TIMEOUT_MS) for node in self._peers.nodes_up()
         ]

@@ -9,46 +9,27 @@ from msgspec import convert
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, PARITY_FEATURE, check_features
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
 from node.broker.results import RedriveProgress
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
+from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
 from node.state.handlers import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
-from replication.runtime.environment import Tasks
-from replication.runtime.promise import Promise
 
 
-class QueueAdmin:
+class QueueAdmin(BrokerService):
     """Purges queues and moves messages back out of dead-letter queues (`Broker.queues`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-
-    def purge(
+    @spawned("purge")
+    async def purge(
         self, name: str, leased: bool = False, before: Mapping[int, int] | None = None, topic_id: int = 0
-    ) -> Promise[int]:
+    ) -> int:
         """Remove a queue's messages and return their count. Leased messages are removed only if `leased` is set.
 
         `before` gives an end offset for each partition to purge, so that a retry spares newer messages. None means
         the current ends. A nonzero `topic_id` must match, which protects a recreated queue.
         """
-        return spawn_request(self._tasks, "purge", self._purge(name, leased, before, topic_id))
-
-    async def forget_dedup_ids(self, name: str) -> None:
-        """Let a queue accept its remembered deduplication ids again. Does nothing below PARITY_FEATURE."""
-        if self._metadata.catalogue.features >= PARITY_FEATURE:
-            for group in (await self._queue(name)).groups:
-                await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
-
-    async def _purge(self, name: str, leased: bool, before: Mapping[int, int] | None, topic_id: int) -> int:
         queue = await self._queue(name)
         if topic_id not in (0, queue.topic_id):
             raise NotFound(f"{name} was deleted and recreated; the new queue was not purged")
@@ -83,23 +64,27 @@ class QueueAdmin:
             )
         raise error
 
-    def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
+    async def forget_dedup_ids(self, name: str) -> None:
+        """Let a queue accept its remembered deduplication ids again. Does nothing below PARITY_FEATURE."""
+        if self._catalogue.features >= PARITY_FEATURE:
+            for group in (await self._queue(name)).groups:
+                await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
+
+    @spawned("redrive")
+    async def redrive(self, name: str, spec: RedriveSpec) -> list[RedriveProgress]:
         """Start moving dead letters back, and return each partition's progress.
 
         Each message goes exactly once to the target partition for its key. The token makes the request idempotent.
         Rejects with InUse while another redrive is running, or NotFound if the target does not exist.
         """
-        return spawn_request(self._tasks, "redrive", self._redrive(name, spec))
-
-    async def _redrive(self, name: str, spec: RedriveSpec) -> list[RedriveProgress]:
         queue = await self._queue(name)
         if spec.target == queue.name:
             raise BadRequest(f"cannot redrive {name} into itself; name another queue")
-        target = self._metadata.catalogue.topic(spec.target) if spec.target else queue
+        target = self._catalogue.topic(spec.target) if spec.target else queue
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
         if spec.subscription or spec.id_header:
-            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         if not spec.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
         in_turn = spec.limit < NO_LIMIT or spec.rate_per_s > 0  # both limits cover all partitions
@@ -128,11 +113,9 @@ class QueueAdmin:
                     "wait for it to finish, or stop it"
                 )
 
-    def redrives(self, name: str, stop: bool = False) -> Promise[list[RedriveProgress]]:
+    @spawned("redrives")
+    async def redrives(self, name: str, stop: bool = False) -> list[RedriveProgress]:
         """Return the progress of the latest redrive in each partition. With `stop`, stop the redrive first."""
-        return spawn_request(self._tasks, "redrives", self._redrives(name, stop))
-
-    async def _redrives(self, name: str, stop: bool) -> list[RedriveProgress]:
         queue = await self._queue(name)
         last = (await self._statuses(queue))[:1] if stop else []
         empty_redrive = (
@@ -163,5 +146,5 @@ class QueueAdmin:
 
     async def _queue(self, name: str) -> Topic:
         await self._metadata.read_barrier()
-        check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
         return self._resolver.find(name, "queue")

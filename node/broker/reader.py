@@ -6,13 +6,11 @@ from typing import Any, TypeVar
 
 from msgspec import convert
 
-from node.broker.resolver import NameResolver
 from node.broker.results import MessageTrace, PeekPage, PendingPage
-from node.metadata.service import Metadata
+from node.broker.service import BrokerService
 from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
-from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
 from node.rpc.partition import FetchRpc, FindOffsetRpc
@@ -22,13 +20,8 @@ from replication.runtime.promise import Promise, rejected
 T = TypeVar("T")
 
 
-class Reader:
+class Reader(BrokerService):
     """Fetches and browses messages without consuming them (`Broker.reader`)."""
-
-    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
 
     def fetch(
         self, name: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool = False
@@ -44,7 +37,7 @@ class Reader:
 
     def partition_count(self, topic_id: int) -> int:
         """Return the number of partitions in this node's catalogue; 0 if it does not have the topic."""
-        topic = self._metadata.catalogue.topic_by_id(topic_id)
+        topic = self._catalogue.topic_by_id(topic_id)
         return len(topic.groups) if topic is not None else 0
 
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:

@@ -18,12 +18,10 @@ from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE, check_fea
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consumer import settle_command
 from node.broker.consumers import ConsumerOptions, ConsumerService
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
+from node.broker.service import BrokerContext, BrokerService
 from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
-from node.metadata.service import Metadata
 from node.partition.receive import LeaseTimes, ReceiveResult, single_active_error
 from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.rpc_client import RpcClient
@@ -31,7 +29,7 @@ from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from plait.wire.queue_arguments import is_quorum
-from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise, rejected
 
 RECEIVE_RECORDS_MAX = 500
@@ -79,23 +77,11 @@ class ReceivedRecords:
     """By partition, one for each of its runs."""
 
 
-class Receiver:
+class Receiver(BrokerService):
     """Leases and settles records without an attachment (`Broker.receiver`)."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        resolver: NameResolver,
-        rpc: RpcClient,
-        tasks: Tasks,
-        clock: Clock,
-        consumers: ConsumerService,
-    ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._clock = clock
+    def __init__(self, context: BrokerContext, consumers: ConsumerService) -> None:
+        super().__init__(context)
         self._consumers = consumers
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
@@ -106,7 +92,7 @@ class Receiver:
 
         def start() -> Promise[ReceivedRecords]:
             try:
-                check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+                check_features(ACCOUNTING_FEATURE, self._catalogue.features)
                 consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
                 topic, _ = self._consumers.find_source(name, subscription, consumer)
                 single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
@@ -121,7 +107,7 @@ class Receiver:
             if len(topic.groups) == 1:
                 promise = request.run_on_one_partition()
             else:
-                promise = spawn_request(self._tasks, "receive", request.run())
+                promise = self._spawn("receive", request.run())
             promise.when_abandoned(request.abandon)
             return promise
 
@@ -131,13 +117,13 @@ class Receiver:
         """Return the owner id of a request's leases."""
         if options.hold:
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
-        if options.request_id.startswith(COUNTED_REQUEST) and self._metadata.catalogue.features >= PARITY_FEATURE:
+        if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= PARITY_FEATURE:
             return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
         return anonymous_owner(options.request_id)
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
         """End all attempts of a request, and requeue its records without counting the delivery."""
-        return spawn_request(self._tasks, "cancel", self._cancel(name, anonymous_owner(request_id)))
+        return self._spawn("cancel", self._cancel(name, anonymous_owner(request_id)))
 
     def settle(
         self,
@@ -159,8 +145,8 @@ class Receiver:
         `name`, since every topic issues the same lease ids.
         """
         try:
-            check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
-            if action == "hide" and self._metadata.catalogue.features < PARITY_FEATURE:
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+            if action == "hide" and self._catalogue.features < PARITY_FEATURE:
                 action = "extend" if span_ms else "return"
             command = settle_command(subscription, action, span_ms, items, text)
         except PlaitError as error:
@@ -185,10 +171,10 @@ class Receiver:
             settled: Promise[Settled] = self._rpc.call(topic.groups[partition], SettleReceivedRpc(command))
             return await settled.wait()
 
-        return spawn_request(self._tasks, "settle", settle())
+        return self._spawn("settle", settle())
 
     async def _cancel(self, name: str, owner: str) -> None:
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         topic = await self._resolver.find_or_refresh(name)
         for call in [self._rpc.call(group, CancelReceiveRpc(owner, _LAST_ATTEMPT)) for group in topic.groups]:
             await call.wait()

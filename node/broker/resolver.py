@@ -6,11 +6,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from cluster.catalogue.topics import Topic
-from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
 from plait.wire.errors import NotFound, WrongKind
 from replication.runtime.environment import Tasks
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 T = TypeVar("T")
 
@@ -60,7 +59,7 @@ class NameResolver:
         promise = request()
         if isinstance(promise.error, (TopicMissing, SubscriptionMissing)):
             caller: Promise[None] = Promise()
-            retried = spawn_request(self._tasks, "retry", self._retry(request, caller))
+            retried = spawn(self._tasks, "broker/retry", self._retry(request, caller))
             retried.when_abandoned(caller.abandon)
             return retried
         return promise

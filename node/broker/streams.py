@@ -8,9 +8,7 @@ from typing import TypeVar
 from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.topic_settings import record_limit_bytes
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService
 from node.partition.stream_reader import StreamInfo as StreamInfo
 from node.records.stream_ids import EXHAUSTED as EXHAUSTED
 from node.records.stream_ids import ID_MAX as ID_MAX
@@ -21,15 +19,12 @@ from node.records.stream_ids import Append as Append
 from node.records.stream_ids import StreamEntry as StreamEntry
 from node.records.stream_ids import Trim as Trim
 from node.routing.publish_forwarder import PublishForwarder
-from node.routing.rpc_client import RpcClient
 from node.routing.stream_appender import StreamAppenders
 from node.rpc.base import Rpc
 from node.rpc.streams import Page as Page
 from node.rpc.streams import SetStreamIdRpc, TrimStreamRpc
-from plait.wire.batch import BatchLimits
 from plait.wire.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
@@ -37,25 +32,13 @@ CREATED_BY_REDIS = "redis"
 """The topic attribute that allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
 
 
-class Streams:
+class Streams(BrokerService):
     """Sends stream requests to the partition's leader (`Broker.streams`)."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        resolver: NameResolver,
-        rpc: RpcClient,
-        tasks: Tasks,
-        forwarder: PublishForwarder,
-        limits: BatchLimits,
-    ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._limits = limits
+    def __init__(self, context: BrokerContext, forwarder: PublishForwarder) -> None:
+        super().__init__(context)
         self._appenders = StreamAppenders(
-            forwarder.host, tasks, rpc, forwarder.incarnation, limits.max_batch_bytes
+            forwarder.host, context.tasks, context.rpc, forwarder.incarnation, context.limits.max_batch_bytes
         )
 
     def call(self, name: str, request: Rpc[T]) -> Promise[T]:
@@ -83,7 +66,7 @@ class Streams:
         if trim is None or trim.is_atomic:
             return self._appenders.add(group, append, size_bytes)
         added = self._appenders.add(group, append._replace(trim=None), size_bytes)
-        return spawn_request(self._tasks, "append", self._trim_after(added, group, trim))
+        return self._spawn("append", self._trim_after(added, group, trim))
 
     def set_id(self, name: str, request: SetStreamIdRpc) -> Promise[str]:
         """Raises PlaitError. The local catalogue must know the topic."""
@@ -98,7 +81,7 @@ class Streams:
         return entry_id
 
     def _find(self, name: str) -> Topic:
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
         topic = self._resolver.find(name, "topic")
         if len(topic.groups) != 1:
             raise WrongKind(f"{topic.name} has {len(topic.groups)} partitions, and a stream needs exactly one")

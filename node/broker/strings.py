@@ -20,11 +20,9 @@ from cluster.model.commands import CreateTopic
 from cluster.model.features import PARITY_FEATURE, check_features
 from cluster.model.key_commands import ChangeKeys, MoveStrings
 from node.broker.keys import KeyService
-from node.metadata.service import Metadata
+from node.broker.service import BrokerContext, BrokerService
 from node.partition.publish import PUBLISH_WAIT_MS
-from node.replicas import Replicas
 from node.routing.publish_forwarder import retry_delay_ns
-from node.routing.rpc_client import RpcClient
 from node.rpc.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
 from node.strings.index import bucket_of, database_of
 from node.strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
@@ -37,38 +35,24 @@ from node.strings.operations import first_page as first_page
 from plait.wire.errors import BadRequest, NameInvalid, Overloaded, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
-from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.environment import NS_PER_MS
 
 NAME_BYTES_MAX = 1_024
 IMPORTS_PER_COMMAND = 500
 EXPORT_NAMES = 1_000
 
 
-class StringService:
+class StringService(BrokerService):
     """`Broker.strings`. Every operation waits through an election, and takes effect at most once."""
 
     def __init__(
-        self,
-        metadata: Metadata,
-        rpc: RpcClient,
-        tasks: Tasks,
-        clock: Clock,
-        replicas: Replicas,
-        keys: KeyService,
-        is_registered: Callable[[str], bool],
-        incarnation: int,
-        record_bytes_max: int,
+        self, context: BrokerContext, keys: KeyService, is_registered: Callable[[str], bool], incarnation: int
     ) -> None:
-        self._metadata = metadata
-        self._catalogue = metadata.catalogue
-        self._rpc = rpc
-        self._tasks = tasks
-        self._clock = clock
-        self._replicas = replicas
+        super().__init__(context)
         self._keys = keys
         self._is_registered = is_registered
         self._incarnation = incarnation
-        self._value_bytes_max = max(record_bytes_max, VALUE_BYTES_MAX)
+        self._value_bytes_max = max(context.limits.max_record_bytes, VALUE_BYTES_MAX)
         self._numbers = count(1)
         self._moving = trio.Lock()
 

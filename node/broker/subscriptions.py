@@ -35,21 +35,18 @@ from cluster.model.subscription_settings import (
 from node.broker.consumer import Attachment
 from node.broker.dead_letter_drain import DeadLetterProbe
 from node.broker.filtered_fetch import FetchFrom, fetch_filtered
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver, SubscriptionMissing
+from node.broker.resolver import SubscriptionMissing
 from node.broker.results import SubscriptionInfo
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, NO_SEEK_BASE, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.coordinator.seek_watchers import Position
-from node.metadata.service import Metadata
 from node.partition.discard_log import check_dead_letter
 from node.partition.fetch import Fetched
-from node.routing.rpc_client import RpcClient
 from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
 from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
 from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
 from plait.wire.filters import Filter
-from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
@@ -61,42 +58,77 @@ UNREGISTER_RETRY_MS = 250
 """Delay between attempts to remove a consumer from the catalogue."""
 
 
-class TopicSubscriptions:
+class TopicSubscriptions(BrokerService):
     """Manages the shared and stream subscriptions of topics (`Broker.subscriptions`)."""
 
-    def __init__(
-        self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks, clock: Clock
-    ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._clock = clock
-        self._dead_letter_probe = DeadLetterProbe(metadata, rpc)
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._dead_letter_probe = DeadLetterProbe(context.metadata, context.rpc)
 
-    def subscribe(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[SubscriptionInfo]:
+    @spawned("subscribe")
+    async def subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
         """Create a shared subscription. Repeating the call is an error only if the settings differ.
 
         A subscription that starts at "end" receives everything published after this resolves.
         """
-        return spawn_request(self._tasks, "subscribe", self._subscribe(topic, name, settings))
+        subscription_settings_from(settings)
+        for left in reversed(range(SUBSCRIBE_ATTEMPTS)):
+            await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
+            topic = await self._resolver.find_or_refresh(name, "topic")
+            try:
+                return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
+            except NotFound:  # its last consumer may just have cancelled, which deletes it
+                if not left:
+                    raise
+        raise AssertionError("unreachable")
 
-    def change(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[SubscriptionInfo]:
+    @spawned("change subscription")
+    async def change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
         """Change a shared subscription's settings. Resolves once every partition has applied them."""
-        return spawn_request(self._tasks, "change subscription", self._change(topic, name, settings))
+        subscription_settings_changed(SubscriptionSettings(), settings)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
 
-    def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
+    @spawned("unsubscribe")
+    async def unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
         """Delete a subscription and notify its consumers. Rejects with NotFound."""
-        return spawn_request(self._tasks, "unsubscribe", self._unsubscribe(topic, name, shared))
+        if shared:
+            await self._metadata.submit_nowait(Unsubscribe(name, subscription, 0)).wait()
+            return
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
+            raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
+        await self._set_offsets(topic, subscription, [])
 
-    def seek(
-        self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
-    ) -> Promise[list[tuple[int, int]]]:
+    @spawned("seek")
+    async def seek(
+        self, name: str, subscription: str, shared: bool, partition: int, start: str | int, start_ms: int | None
+    ) -> list[tuple[int, int]]:
         """Move a subscription in one partition, or in all with -1, and return the new (partition, offset) pairs.
 
         Leases in those partitions end, and all records from the new offsets are delivered again.
         """
-        return spawn_request(self._tasks, "seek", self._seek(topic, name, shared, partition, start, start_ms))
+        await self._metadata.read_barrier()
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        if partition >= len(topic.groups):
+            raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
+        numbers = range(len(topic.groups)) if partition < 0 else [partition]
+        if shared:
+            request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
+            pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
+            return [(number, await each.wait()) for number, each in pending]
+        at = start_ms if start_ms is not None else "end" if start == "end" else "start"
+        lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
+        located = [(number, await each.wait()) for number, each in lookups]
+        wanted = start if type(start) is int and start_ms is None else None
+        positions = [
+            (number, each.offset if wanted is None else min(max(wanted, each.start), each.end))
+            for number, each in located
+        ]
+        await self._set_offsets(topic, subscription, positions)
+        return positions
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         """Return a stream subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
@@ -110,7 +142,7 @@ class TopicSubscriptions:
         it, and the SDK also detects added partitions itself.
         """
         added, listing = range(len(topic.groups), partitions), FetchOffsetsRpc("", topic.topic_id)
-        coordinators = coordinator_groups(self._metadata.catalogue)
+        coordinators = coordinator_groups(self._catalogue)
         commits = []
         for coordinator, listed in [(each, self._rpc.call(each, listing)) for each in coordinators]:
             with suppress(PlaitError):
@@ -126,7 +158,7 @@ class TopicSubscriptions:
         """Look up a shared subscription in the local catalogue. Raises SubscriptionMissing or WrongKind."""
         if topic.kind != "topic":
             raise WrongKind(f"{topic.name} is a queue, and has no subscriptions; nothing was done")
-        found = self._metadata.catalogue.subscriptions.get(topic.topic_id, name)
+        found = self._catalogue.subscriptions.get(topic.topic_id, name)
         if found is None:
             raise SubscriptionMissing(
                 f"topic {topic.name} has no shared subscription {name!r}; nothing was done: create it first"
@@ -164,45 +196,17 @@ class TopicSubscriptions:
                 return await work
             raise Closed("the request was abandoned")
 
-        promise: Promise[T] = spawn_request(self._tasks, name, run())
+        promise: Promise[T] = self._spawn(name, run())
         promise.when_abandoned(scope.cancel)
         return promise
-
-    async def _subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
-        subscription_settings_from(settings)
-        for left in reversed(range(SUBSCRIBE_ATTEMPTS)):
-            await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
-            topic = await self._resolver.find_or_refresh(name, "topic")
-            try:
-                return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
-            except NotFound:  # its last consumer may just have cancelled, which deletes it
-                if not left:
-                    raise
-        raise AssertionError("unreachable")
-
-    async def _change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
-        subscription_settings_changed(SubscriptionSettings(), settings)
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
-        await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
-        topic = await self._resolver.find_or_refresh(name, "topic")
-        return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
 
     async def _sync_partitions(self, topic: Topic, subscription: str, dead_letter: str | None) -> SubscriptionInfo:
         """Create or update the subscription in every partition, and describe it. Raises NotFound."""
         found = self.find(topic, subscription)
         for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in topic.groups]:
             await pending.wait()
-        missing = check_dead_letter(self._metadata.catalogue, dead_letter, topic.name, subscription)
+        missing = check_dead_letter(self._catalogue, dead_letter, topic.name, subscription)
         return convert(describe_subscription(found) | missing, SubscriptionInfo)
-
-    async def _unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
-        if shared:
-            await self._metadata.submit_nowait(Unsubscribe(name, subscription, 0)).wait()
-            return
-        topic = await self._resolver.find_or_refresh(name, "topic")
-        if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
-            raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
-        await self._set_offsets(topic, subscription, [])
 
     async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
         if known > 0 and self._metadata.resolve(name) is None:
@@ -210,14 +214,14 @@ class TopicSubscriptions:
             raise Unavailable(f"there is no topic {name!r} at present; try again")
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
-        coordinator = coordinator_of(self._metadata.catalogue, subscription)
-        if self._metadata.catalogue.features < EXTENDED_OPERATIONS_FEATURE:  # this feature level has no seeks
+        coordinator = coordinator_of(self._catalogue, subscription)
+        if self._catalogue.features < EXTENDED_OPERATIONS_FEATURE:  # this feature level has no seeks
             if known == 0:
                 await self._clock.sleep_ms(wait_ms)
             stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
             return Position(0, list(stored[subscription].items()))
         try:
-            last_seek = resolve_seek_epoch(known, topic.topic_id, self._metadata.catalogue.features)
+            last_seek = resolve_seek_epoch(known, topic.topic_id, self._catalogue.features)
             recreated = False
         except StaleGeneration:
             last_seek, recreated = UNKNOWN_SEEK, True
@@ -230,38 +234,14 @@ class TopicSubscriptions:
 
     async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
         check_subscription_name(subscription)
-        check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
-        coordinator = coordinator_of(self._metadata.catalogue, subscription)
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        coordinator = coordinator_of(self._catalogue, subscription)
         await self._rpc.call(coordinator, SeekStreamRpc(subscription, topic.topic_id, positions)).wait()
-
-    async def _seek(
-        self, name: str, subscription: str, shared: bool, partition: int, start: str | int, start_ms: int | None
-    ) -> list[tuple[int, int]]:
-        await self._metadata.read_barrier()
-        topic = await self._resolver.find_or_refresh(name, "topic")
-        if partition >= len(topic.groups):
-            raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
-        numbers = range(len(topic.groups)) if partition < 0 else [partition]
-        if shared:
-            request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
-            pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
-            return [(number, await each.wait()) for number, each in pending]
-        at = start_ms if start_ms is not None else "end" if start == "end" else "start"
-        lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
-        located = [(number, await each.wait()) for number, each in lookups]
-        wanted = start if type(start) is int and start_ms is None else None
-        positions = [
-            (number, each.offset if wanted is None else min(max(wanted, each.start), each.end))
-            for number, each in located
-        ]
-        await self._set_offsets(topic, subscription, positions)
-        return positions
 
     def _unregister(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
         """Remove a consumer from the catalogue in the background."""
-        return spawn_request(
-            self._tasks,
-            "depart",
+        return self._spawn(
+            "unregister",
             self._submit_with_retry(UnregisterConsumer(subscription_id, consumer, cancelled, 0)),
         )
 

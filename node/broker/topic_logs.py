@@ -14,16 +14,11 @@ import trio
 
 from cluster.model.features import ACCOUNTING_FEATURE, check_features
 from cluster.model.topic_settings import TopicSettings
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
-from node.metadata.service import Metadata
+from node.broker.service import BrokerService
 from node.partition.actor import Partition
 from node.partition.fetch import Fetch, Fetched, Located
-from node.replicas import Replicas
-from node.routing.rpc_client import RpcClient
 from node.rpc.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
 from plait.wire.errors import PlaitError, SettingInvalid
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 
 FETCH_MANY_BYTES_MAX = 16 << 20
@@ -57,17 +52,8 @@ _Remote = list[tuple[PartitionFetch, int]]
 """Fetches with the Raft group whose leader they are forwarded to."""
 
 
-class TopicLogs:
+class TopicLogs(BrokerService):
     """Fetches, locates and deletes the records of topic partitions (`Broker.logs`)."""
-
-    def __init__(
-        self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks, replicas: Replicas
-    ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-        self._replicas = replicas
 
     async def fetch_many(self, fetches: Sequence[PartitionFetch], options: FetchOptions) -> None:
         """Wait for `min_bytes`, an error or the timeout. Then read in order, the local partitions first."""
@@ -108,7 +94,7 @@ class TopicLogs:
         group, settings = self._resolver.raft_group(name, partition, "topic"), self._resolver.find(name).settings
         if isinstance(settings, TopicSettings) and settings.cleanup == "compact":
             raise SettingInvalid(f"{name} is only compacted; nothing was deleted: change its cleanup policy first")
-        return spawn_request(self._tasks, "delete_records", self._delete_records(group, before))
+        return self._spawn("delete_records", self._delete_records(group, before))
 
     async def _delete_records(self, group: int, before: int | None) -> int:
         if before is None:
@@ -119,7 +105,7 @@ class TopicLogs:
         return int(start)
 
     def _check_features(self) -> None:
-        check_features(ACCOUNTING_FEATURE, self._metadata.catalogue.features)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
 
     async def _wait(self, local: _Local, remote: _Remote, options: FetchOptions) -> None:
         """Return once `min_bytes` are available, a partition has an error to report, or the wait has ended."""

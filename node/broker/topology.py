@@ -7,11 +7,9 @@ from dataclasses import dataclass
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.leader_lookup import Leader
-from node.broker.requests import spawn_request
+from node.broker.service import BrokerContext, BrokerService
 from node.coordinator.registry import coordinator_of
 from node.groups.announcements import Address, Announcements
-from node.metadata.service import Metadata
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 from replication.storage.store import Store
 
@@ -26,23 +24,22 @@ class Endpoint:
     rack: str
 
 
-class Topology:
+class Topology(BrokerService):
     """Answers without contacting another node, except in `refresh` (`Broker.topology`)."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, announcements: Announcements, store: Store) -> None:
-        self.node_id = metadata.node_id
+    def __init__(self, context: BrokerContext, announcements: Announcements, store: Store) -> None:
+        super().__init__(context)
+        self.node_id = context.metadata.node_id
         self.advertise = announcements.advertise
         self.listeners_opened = announcements.listeners_opened
         self.is_up = announcements.is_up
-        self.replicas = metadata.leader_hints.nodes_of
-        self._metadata = metadata
-        self._tasks = tasks
+        self.replicas = context.metadata.leader_hints.nodes_of
         self._store = store
         self._announcements = announcements
 
     def refresh(self) -> Promise[None]:
         """Bring the local catalogue up to date."""
-        return spawn_request(self._tasks, "refresh", self._metadata.read_barrier())
+        return self._spawn("refresh", self._metadata.read_barrier())
 
     def endpoints(self, listener: str) -> list[Endpoint]:
         """List the live and just lost nodes that have a listener, by node id.
@@ -57,7 +54,7 @@ class Topology:
     def _endpoints(self, listener: str, address_of: Callable[[int, str], Address | None]) -> list[Endpoint]:
         return [
             Endpoint(node.node_id, *address, node.rack)
-            for node in self._metadata.catalogue.nodes()
+            for node in self._catalogue.nodes()
             if (address := address_of(node.node_id, listener))
         ]
 
@@ -74,7 +71,7 @@ class Topology:
 
     def coordinator(self, name: str, listener: str) -> int:
         """Return the node for a consumer group or transaction, like `leader`. Raises Unavailable."""
-        return self.leader(coordinator_of(self._metadata.catalogue, name), listener).node_id
+        return self.leader(coordinator_of(self._catalogue, name), listener).node_id
 
     def controller(self, listener: str) -> int:
         """Return the node for the catalogue, like `leader`."""

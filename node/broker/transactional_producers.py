@@ -24,13 +24,11 @@ from cluster.transactions.commands import (
 )
 from cluster.transactions.serials import epoch_of
 from cluster.transactions.table import STATES, ProducerEpoch, Transaction
-from node.broker.resolver import NameResolver
+from node.broker.service import BrokerContext, BrokerService
 from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
-from node.metadata.service import Metadata
-from node.replicas import Replicas
 from node.rpc.base import Rpc, no_replica_error
 from node.rpc.transactions import OpenOffsetsRpc
 from plait.wire.errors import NotLeader
@@ -72,19 +70,15 @@ class PartitionProducer:
     """The first offset of its open transaction, or -1."""
 
 
-class TransactionalProducers:
+class TransactionalProducers(BrokerService):
     """Serves the coordinators that this node leads (`Broker.producers`).
 
     Requests raise ProducerFenced for an old epoch, NotFound with a `producer_id` detail for an expired id, and
     Overloaded while the previous transaction is ending.
     """
 
-    def __init__(
-        self, metadata: Metadata, resolver: NameResolver, replicas: Replicas, transactions: BrokerTransactions
-    ) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._replicas = replicas
+    def __init__(self, context: BrokerContext, transactions: BrokerTransactions) -> None:
+        super().__init__(context)
         self._transactions = transactions
 
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
@@ -103,7 +97,7 @@ class TransactionalProducers:
 
     async def add_group(self, key: TransactionKey, group: str) -> None:
         """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
-        groups = [coordinator_of(self._metadata.catalogue, check_subscription_name(group))]
+        groups = [coordinator_of(self._catalogue, check_subscription_name(group))]
         await self._extend(key, groups, lambda serial, until_ms: OpenOffsetsRpc(key.producer_id, serial, until_ms))
 
     async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
@@ -134,7 +128,7 @@ class TransactionalProducers:
 
     def led_here(self) -> list[ProducerStatus]:
         """List the transactional ids of the coordinators that this node leads."""
-        found = map(self._replicas.coordinator, coordinator_groups(self._metadata.catalogue))
+        found = map(self._replicas.coordinator, coordinator_groups(self._catalogue))
         tables = [each.state.transactions.table for each in found if each is not None and each.replica.ready]
         return [self._status(name, row) for table in tables for name in table.names() if (row := table.get(name))]
 
@@ -171,7 +165,7 @@ class TransactionalProducers:
         )
 
     def _coordinator(self, name: str) -> Coordinator:
-        catalogue = self._metadata.catalogue
+        catalogue = self._catalogue
         check_features(ACCOUNTING_FEATURE, catalogue.features)
         coordinator = self._replicas.coordinator(coordinator_of(catalogue, name))
         if coordinator is None or not coordinator.replica.ready:
@@ -181,7 +175,7 @@ class TransactionalProducers:
         return coordinator
 
     def _status(self, name: str, row: Transaction) -> ProducerStatus:
-        found = map(self._metadata.catalogue.partition_of, sorted(row.groups))
+        found = map(self._catalogue.partition_of, sorted(row.groups))
         partitions = [(each[0].name, each[1]) for each in found if each is not None and not each[0].internal]
         return ProducerStatus(
             name, STATES[row.state], row.producer_id, row.epoch, row.began_ms, row.timeout_ms, partitions, row.user

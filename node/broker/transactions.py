@@ -17,14 +17,11 @@ from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, PARITY_FEATURE, 
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
-from node.broker.requests import spawn_request
-from node.broker.resolver import NameResolver
 from node.broker.results import TransactionInfo
+from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled
-from node.metadata.service import Metadata
-from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.transactions import (
     AddParticipantsRpc,
@@ -36,8 +33,6 @@ from node.rpc.transactions import (
 )
 from node.state.handlers import transactions
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
-from replication.runtime.environment import Tasks
-from replication.runtime.promise import Promise
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,44 +44,58 @@ class TransactionKey:
     epoch: int
 
 
-class BrokerTransactions:
+class BrokerTransactions(BrokerService):
     """Routes transaction requests to coordinators and partitions (`Broker.transactions`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
-        self._metadata = metadata
-        self._resolver = resolver
-        self._rpc = rpc
-        self._tasks = tasks
-
-    def begin(self, name: str, timeout_ms: int, user: str = "") -> Promise[ProducerEpoch]:
+    @spawned("begin")
+    async def begin(self, name: str, timeout_ms: int, user: str = "") -> ProducerEpoch:
         """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
 
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
         is ending.
         """
-        return spawn_request(self._tasks, "begin", self._begin(name, timeout_ms, user))
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        check_transaction_name(name)
+        self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
+        producer_id, _ = await self._metadata.new_producer()
+        return await self._rpc.call(
+            self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms, user)
+        ).wait()
 
-    def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> Promise[None]:
+    @spawned("join")
+    async def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
         """Add (name, partition) pairs to a transaction. Required before it publishes or acknowledges there.
 
         Rejects with TransactionAborted or ProducerFenced if it has ended, or with NotFound, BadRequest or
         Overloaded.
         """
-        return spawn_request(self._tasks, "join", self._join(key, partitions))
+        groups = []
+        for name, number in partitions:
+            topic = await self._resolver.find_or_refresh(name)
+            if not 0 <= number < len(topic.groups):
+                raise NotFound(f"{name} has no partition {number}; nothing was done")
+            groups.append(topic.groups[number])
+        await self._join_and_open(key, groups, partial(self.begin_request, key.producer_id, key.epoch))
 
-    def acknowledge(
+    @spawned("acknowledge")
+    async def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
-    ) -> Promise[Settled]:
+    ) -> Settled:
         """Acknowledge [lease id, first, last] ranges when the transaction commits.
 
         If any lease was lost, none is acknowledged. Rejects with TransactionAborted if the transaction has ended
         or has not joined the partition.
         """
-        return spawn_request(
-            self._tasks, "acknowledge", self._acknowledge(key, name, partition, subscription, items)
-        )
+        topic = await self._resolver.find_or_refresh(name)
+        if not 0 <= partition < len(topic.groups):
+            raise NotFound(f"{name} has no partition {partition}; nothing was done")
+        ranges = [list(item) for item in items]
+        command = transactions.ack(key.producer_id, key.epoch, subscription, ranges)
+        records, lost = await self._rpc.call(topic.groups[partition], TransactionalCommandRpc(command)).wait()
+        return Settled(records, [(first, last) for first, last in lost])
 
-    def commit(
+    @spawned("commit")
+    async def commit(
         self,
         key: TransactionKey,
         subscription: str,
@@ -95,33 +104,64 @@ class BrokerTransactions:
         name: str,
         positions: Sequence[tuple[int, int]],
         seek_epoch: int = ANY_SEEK,
-    ) -> Promise[None]:
+    ) -> None:
         """Stage offsets that take effect when the transaction commits, unless there was a seek since `seek_epoch`.
 
         `member` is "" outside a consumer group. Rejects like `ConsumerGroups.commit` and `join`.
         """
-        return spawn_request(
-            self._tasks, "commit", self._commit(key, subscription, member, generation, name, positions, seek_epoch)
-        )
+        check_subscription_name(subscription)
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        if any(not 0 <= number < len(topic.groups) or offset < 0 for number, offset in positions):
+            raise NotFound(f"{name} has no such partition or offset; no position was committed")
+        seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
+        if not positions:  # empty commits would escape the limit on staged offsets
+            return
 
-    def end(self, key: TransactionKey, committed: bool, reason: str = "") -> Promise[Decision]:
+        def stage(until_ms: int) -> Rpc[Any]:
+            transaction = (key.producer_id, key.epoch, until_ms)
+            return StageOffsetsRpc(
+                *transaction, subscription, member, generation, topic.topic_id, positions, seek_epoch
+            )
+
+        await self._join_and_open(key, [self._coordinator(subscription)], stage)
+
+    @spawned("end")
+    async def end(self, key: TransactionKey, committed: bool, reason: str = "") -> Decision:
         """Commit or abort a transaction. The first decision is final, so retries are safe.
 
         Rejects with TransactionAborted or ProducerFenced on committing an aborted transaction, and with
         OutcomeUnknown if the decision is no longer recorded.
         """
-        return spawn_request(self._tasks, "end", self._end(key, committed, reason))
+        request = EndTransactionRpc(key.name, key.producer_id, key.epoch, committed, reason)
+        decision = await self._rpc.call(self._coordinator(key.name), request).wait()
+        if committed and not decision.committed:
+            kind = ProducerFenced if decision.why == FENCED else TransactionAborted
+            raise kind(
+                f"the transaction {key.name} was aborted ({decision.why or 'on request'}) and had no "
+                "effect; retry in a new transaction",
+                why=decision.why,
+            )
+        return decision
 
-    def names(self) -> Promise[list[TransactionInfo]]:
+    @spawned("transactions")
+    async def names(self) -> list[TransactionInfo]:
         """List the unfinished transactions."""
-        return spawn_request(self._tasks, "transactions", self._names())
+        groups = coordinator_groups(self._catalogue)
+        pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
+        rows = [self._with_names(row) for each in pending for row in await each.wait()]
+        return sorted(rows, key=lambda row: row.name)
 
-    def describe(self, name: str) -> Promise[TransactionInfo]:
+    @spawned("transaction")
+    async def describe(self, name: str) -> TransactionInfo:
         """Describe the latest transaction with this id. Rejects with NotFound."""
-        return spawn_request(self._tasks, "transaction", self._describe(name))
+        check_transaction_name(name)
+        found = await self._rpc.call(self._coordinator(name), DescribeTransactionsRpc(name)).wait()
+        if not found:
+            raise NotFound(f"there is no recent transaction with the id {name!r}")
+        return self._with_names(found[0])
 
     def check_timeout(self, timeout_ms: int, lowest_ms: int) -> None:
-        highest_ms = self._metadata.catalogue.shared_settings.values.max_transaction_timeout_ms
+        highest_ms = self._catalogue.shared_settings.values.max_transaction_timeout_ms
         if not lowest_ms <= timeout_ms <= highest_ms:
             raise SettingInvalid(
                 f"the transaction timeout must be from {lowest_ms:,} to {highest_ms:,} ms, not {timeout_ms:,}; "
@@ -130,26 +170,8 @@ class BrokerTransactions:
 
     def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
         """Build the request that opens a transaction in a partition."""
-        parity = [True] if self._metadata.catalogue.features >= PARITY_FEATURE else []
+        parity = [True] if self._catalogue.features >= PARITY_FEATURE else []
         return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, *parity))
-
-    async def _begin(self, name: str, timeout_ms: int, user: str) -> ProducerEpoch:
-        check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
-        check_transaction_name(name)
-        self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
-        producer_id, _ = await self._metadata.new_producer()
-        return await self._rpc.call(
-            self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms, user)
-        ).wait()
-
-    async def _join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
-        groups = []
-        for name, number in partitions:
-            topic = await self._resolver.find_or_refresh(name)
-            if not 0 <= number < len(topic.groups):
-                raise NotFound(f"{name} has no partition {number}; nothing was done")
-            groups.append(topic.groups[number])
-        await self._join_and_open(key, groups, partial(self.begin_request, key.producer_id, key.epoch))
 
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]
@@ -182,71 +204,9 @@ class BrokerTransactions:
         request = AddParticipantsRpc(key.name, key.producer_id, key.epoch, groups)
         return await self._rpc.call(self._coordinator(key.name), request).wait()
 
-    async def _acknowledge(
-        self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
-    ) -> Settled:
-        topic = await self._resolver.find_or_refresh(name)
-        if not 0 <= partition < len(topic.groups):
-            raise NotFound(f"{name} has no partition {partition}; nothing was done")
-        ranges = [list(item) for item in items]
-        command = transactions.ack(key.producer_id, key.epoch, subscription, ranges)
-        records, lost = await self._rpc.call(topic.groups[partition], TransactionalCommandRpc(command)).wait()
-        return Settled(records, [(first, last) for first, last in lost])
-
-    async def _commit(
-        self,
-        key: TransactionKey,
-        subscription: str,
-        member: str,
-        generation: int,
-        name: str,
-        positions: Sequence[tuple[int, int]],
-        seek_epoch: int,
-    ) -> None:
-        check_subscription_name(subscription)
-        topic = await self._resolver.find_or_refresh(name, "topic")
-        if any(not 0 <= number < len(topic.groups) or offset < 0 for number, offset in positions):
-            raise NotFound(f"{name} has no such partition or offset; no position was committed")
-        seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id, self._metadata.catalogue.features)
-        if not positions:  # empty commits would escape the limit on staged offsets
-            return
-
-        def stage(until_ms: int) -> Rpc[Any]:
-            transaction = (key.producer_id, key.epoch, until_ms)
-            return StageOffsetsRpc(
-                *transaction, subscription, member, generation, topic.topic_id, positions, seek_epoch
-            )
-
-        await self._join_and_open(key, [self._coordinator(subscription)], stage)
-
-    async def _end(self, key: TransactionKey, committed: bool, reason: str) -> Decision:
-        request = EndTransactionRpc(key.name, key.producer_id, key.epoch, committed, reason)
-        decision = await self._rpc.call(self._coordinator(key.name), request).wait()
-        if committed and not decision.committed:
-            kind = ProducerFenced if decision.why == FENCED else TransactionAborted
-            raise kind(
-                f"the transaction {key.name} was aborted ({decision.why or 'on request'}) and had no "
-                "effect; retry in a new transaction",
-                why=decision.why,
-            )
-        return decision
-
-    async def _names(self) -> list[TransactionInfo]:
-        groups = coordinator_groups(self._metadata.catalogue)
-        pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
-        rows = [self._with_names(row) for each in pending for row in await each.wait()]
-        return sorted(rows, key=lambda row: row.name)
-
-    async def _describe(self, name: str) -> TransactionInfo:
-        check_transaction_name(name)
-        found = await self._rpc.call(self._coordinator(name), DescribeTransactionsRpc(name)).wait()
-        if not found:
-            raise NotFound(f"there is no recent transaction with the id {name!r}")
-        return self._with_names(found[0])
-
     def _with_names(self, row: dict[str, Any]) -> TransactionInfo:
         """Replace the Raft groups in a coordinator's row with topic names and partition numbers."""
-        catalogue = self._metadata.catalogue
+        catalogue = self._catalogue
         partitions = []
         for group in row.pop("groups"):
             found = catalogue.partition_of(group)
@@ -256,4 +216,4 @@ class BrokerTransactions:
         return convert({**row, "partitions": partitions}, TransactionInfo)
 
     def _coordinator(self, name: str) -> int:
-        return coordinator_of(self._metadata.catalogue, name)
+        return coordinator_of(self._catalogue, name)

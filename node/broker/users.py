@@ -19,11 +19,9 @@ from cluster.model.account_commands import (
     DeleteAccount,
 )
 from cluster.model.field_tables import check_short_text
-from node.broker.requests import spawn_request
-from node.metadata.service import Metadata
+from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
 from plait.wire.passwords import normalize
-from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 
 
@@ -38,56 +36,52 @@ class AccessKeyInfo(Struct, frozen=True):
     created_ms: int
 
 
-class UserAdmin:
-    def __init__(self, metadata: Metadata, tasks: Tasks, clock: Clock) -> None:
-        self._metadata = metadata
-        self._tasks = tasks
-        self._clock = clock
-
+class UserAdmin(BrokerService):
     def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
         """Fails with AlreadyExists, NameInvalid, BadRequest or LimitReached."""
         command = CreateAccount(name, check_new_hash(password_hash), administrator, self._clock.wall_ms())
-        return spawn_request(self._tasks, "create user", self._create(command))
+        return self._spawn("create user", self._create(command))
 
-    def names(self) -> Promise[list[UserInfo]]:
+    @spawned("list users")
+    async def names(self) -> list[UserInfo]:
         """List the users, sorted by name."""
-        return spawn_request(self._tasks, "list users", self._names())
+        await self._metadata.read_barrier()
+        users = sorted(self._catalogue.definitions.users.all(), key=lambda user: user.name)
+        return [UserInfo(user.name, ADMINISTRATOR in user.tags) for user in users]
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
         command = ChangePassword(name, check_new_hash(password_hash), self._clock.wall_ms())
-        return spawn_request(self._tasks, "set password", self._submit(command))
+        return self._spawn("set password", self._submit(command))
 
     def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
         """Promote or demote a user. Fails with NotFound, or InUse for the last administrator."""
         command = ChangeAdministrator(name, administrator, self._clock.wall_ms())
-        return spawn_request(self._tasks, "set administrator", self._submit(command))
+        return self._spawn("set administrator", self._submit(command))
 
     def delete(self, name: str) -> Promise[None]:
         """Delete a user and close its connections. Fails with NotFound, or InUse for the last administrator."""
-        return spawn_request(self._tasks, "delete user", self._submit(DeleteAccount(name, self._clock.wall_ms())))
+        return self._spawn("delete user", self._submit(DeleteAccount(name, self._clock.wall_ms())))
 
     def create_key(self, user: str, key_id: str, secret: str) -> Promise[None]:
         """Store an access key. Fails with NotFound, BadRequest, AlreadyExists or LimitReached."""
         check_key(key_id, secret)
         command = CreateAccessKey(user, key_id, secret, self._clock.wall_ms())
-        return spawn_request(self._tasks, "create access key", self._submit(command))
+        return self._spawn("create access key", self._submit(command))
 
-    def keys(self, user: str) -> Promise[list[AccessKeyInfo]]:
+    @spawned("list access keys")
+    async def keys(self, user: str) -> list[AccessKeyInfo]:
         """List a user's access keys in creation order. Fails with NotFound."""
-        return spawn_request(self._tasks, "list access keys", self._keys(user))
+        await self._metadata.read_barrier()
+        users = self._catalogue.definitions.users
+        if users.get(user) is None:
+            raise NotFound(f"there is no user {user!r:.300}; see `plait user list`")
+        return [AccessKeyInfo(key.key_id, user, key.created_ms) for key in users.keys.of(user)]
 
     def delete_key(self, user: str, key_id: str) -> Promise[None]:
         """Fails with NotFound."""
         command = DeleteAccessKey(user, key_id, self._clock.wall_ms())
-        return spawn_request(self._tasks, "delete access key", self._submit(command))
-
-    async def _keys(self, user: str) -> list[AccessKeyInfo]:
-        await self._metadata.read_barrier()
-        users = self._metadata.catalogue.definitions.users
-        if users.get(user) is None:
-            raise NotFound(f"there is no user {user!r:.300}; see `plait user list`")
-        return [AccessKeyInfo(key.key_id, user, key.created_ms) for key in users.keys.of(user)]
+        return self._spawn("delete access key", self._submit(command))
 
     async def _create(self, command: CreateAccount) -> None:
         name = check_short_text("user name", command.name, 1)
@@ -99,8 +93,3 @@ class UserAdmin:
 
     async def _submit(self, command: AccountCommand) -> None:
         await self._metadata.submit(command)
-
-    async def _names(self) -> list[UserInfo]:
-        await self._metadata.read_barrier()
-        users = sorted(self._metadata.catalogue.definitions.users.all(), key=lambda user: user.name)
-        return [UserInfo(user.name, ADMINISTRATOR in user.tags) for user in users]

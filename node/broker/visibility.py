@@ -6,31 +6,27 @@ from contextlib import suppress
 from typing import Any
 
 from cluster.model.features import ACCOUNTING_FEATURE
-from node.broker.requests import spawn_request
-from node.metadata.service import CATCH_UP_MS, Metadata
+from node.broker.service import BrokerContext, BrokerService
+from node.metadata.service import CATCH_UP_MS
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
-from replication.peers.peers import Peers
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catalogue-version"
 """Peer channel whose request is [version]. Needs feature level 6."""
 
 
-class CatalogueVisibility:
-    def __init__(self, metadata: Metadata, tasks: Tasks, peers: Peers) -> None:
-        self._metadata = metadata
-        self._tasks = tasks
-        self._peers = peers
+class CatalogueVisibility(BrokerService):
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
         self._confirmed: dict[int, int] = {}  # the version that each node is known to have
-        peers.serve(CHANNEL, self._serve)
+        context.peers.serve(CHANNEL, self._serve)
 
     async def wait(self) -> None:
         """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""
-        if self._metadata.catalogue.features < ACCOUNTING_FEATURE:
+        if self._catalogue.features < ACCOUNTING_FEATURE:
             return
-        version = self._metadata.catalogue.version
+        version = self._catalogue.version
         calls = {
             node: self._peers.call(node, CHANNEL, [version], timeout_ms=CATCH_UP_MS)
             for node in self._peers.nodes_up()
@@ -44,9 +40,9 @@ class CatalogueVisibility:
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         if len(head) != 1 or type(head[0]) is not int:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
-        if self._metadata.catalogue.version >= head[0]:
+        if self._catalogue.version >= head[0]:
             return resolved(([], []))
-        return spawn_request(self._tasks, "catch up", self._catch_up(head[0]))
+        return self._spawn("catch up", self._catch_up(head[0]))
 
     async def _catch_up(self, version: int) -> Response:
         with suppress(PlaitError):  # during an election, the change arrives from the next leader

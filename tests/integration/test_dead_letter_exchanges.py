@@ -8,6 +8,7 @@ import trio
 import plait
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.model.dead_letter_counts import read_counts
+from node.broker import BrokerSession
 from node.broker.exchanges import BindingInfo, ExchangeInfo
 from plait.worker.sources import QueueSource
 from tests.integration.test_cluster_simulated import simulate
@@ -56,7 +57,7 @@ def counts(message):
 
 @secured
 async def test_every_reason_is_routed_by_the_original_key(site):
-    session, client = site.broker.session(ADMIN, ""), site.admin
+    session, client = BrokerSession(site.broker, ADMIN, ""), site.admin
     dead, other = await client.queue("dead"), await client.queue("other")
     await declare(session, "dlx", "topic", {"dead": "eu.*", "other": "us.*"})
     causes = {
@@ -106,7 +107,7 @@ async def test_unroutable_dead_letters_are_counted(site):
 
 @secured
 async def test_full_target_keeps_its_dead_letters_and_delays_no_other(site):
-    session, client = site.broker.session(ADMIN, ""), site.admin
+    session, client = BrokerSession(site.broker, ADMIN, ""), site.admin
     full, gone = [await client.queue(name, max_backlog_records=1) for name in ("full", "gone")]
     free = await client.queue("free")
     await declare(session, "dlx", "fanout", {"full": "", "gone": "", "free": ""})
@@ -143,7 +144,7 @@ async def test_target_changes_between_a_queue_and_an_exchange(site):
 @secured
 async def test_redrive_restores_the_route_within_a_namespace(site):
     await site.admin.create_namespace("shop")
-    session, client = site.broker.session(ADMIN, "shop"), await site.connect("admin", "shop")
+    session, client = BrokerSession(site.broker, ADMIN, "shop"), await site.connect("admin", "shop")
     dead = await client.queue("dead")
     jobs = await client.queue("jobs", dead_letter_exchange="dlx", dead_letter_routing_key="failed")
     await declare(session, "dlx", "direct", {"dead": "failed"})
@@ -191,7 +192,7 @@ async def _fan_out_through_leader_changes(world):
     values = [b"%d" % number for number in range(90)]
     async with world.client() as client:
         targets = [await client.queue(name) for name in ("a", "b")]
-        await declare(world.nodes[1].broker.session(ANONYMOUS, ""), "dlx", "fanout", {"a": "", "b": ""})
+        await declare(BrokerSession(world.nodes[1].broker, ANONYMOUS, ""), "dlx", "fanout", {"a": "", "b": ""})
         jobs = await client.queue("jobs", dead_letter_exchange="dlx", expired="dead-letter")
         async with jobs.producer() as producer:
             for number, value in enumerate(values):

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from cluster.auth.principal import Principal
-from node.broker import ANONYMOUS
+from node.broker import ANONYMOUS, BrokerSession
 from plait.wire.errors import NotFound, PermissionDenied
 from tests.integration.nodes import batch_of
 from tests.integration.test_cluster_simulated import simulate
@@ -13,7 +13,7 @@ from tests.integration.virtual_logins import secured
 
 @secured
 async def test_delete_if_empty_never_loses_an_acknowledged_publish(site):
-    session = site.broker.session(Principal("admin"), "")
+    session = BrokerSession(site.broker, Principal("admin"), "")
     queue = await session.admin.create("queue", "q", {}).wait()
     earlier = session.publisher.publish("q", 0, batch_of(b"kept"), "client")
     assert not await session.declared.delete("q", queue.id, True).wait()
@@ -33,7 +33,7 @@ async def test_delete_if_empty_never_loses_an_acknowledged_publish(site):
 async def test_every_operation_checks_permissions(site):
     await site.admin.queue("q")
     await site.user("reader", read="q")
-    reader, nobody = site.broker.session(Principal("reader"), ""), site.broker.session(ANONYMOUS, "")
+    reader, nobody = BrokerSession(site.broker, Principal("reader"), ""), BrokerSession(site.broker, ANONYMOUS, "")
     status = await reader.declared.status("q", "client").wait()
     for refused in (
         lambda: reader.declared.status("other", "client"),
@@ -47,7 +47,7 @@ async def test_every_operation_checks_permissions(site):
 
 
 async def _exclusive_queue(node, name):
-    session = node.broker.session(ANONYMOUS, "")
+    session = BrokerSession(node.broker, ANONYMOUS, "")
     settings = {"exclusive": session.declared.register_owner(name), "replicas": 1}
     await session.admin.create("queue", name, settings).wait()
     return session

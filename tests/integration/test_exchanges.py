@@ -5,7 +5,7 @@ import trio
 
 import plait
 from cluster.auth.principal import ANONYMOUS, Principal
-from node.broker import BindingInfo, ExchangeInfo
+from node.broker import BindingInfo, BrokerSession, ExchangeInfo
 from tests.integration.clusters import WAIT_S, running_cluster
 from tests.integration.virtual_logins import secured
 
@@ -32,7 +32,7 @@ async def values(queue, count):
 
 
 def publisher(site):
-    return site.broker.session(Principal("admin"), "").exchanges.publish
+    return BrokerSession(site.broker, Principal("admin"), "").exchanges.publish
 
 
 @secured
@@ -130,7 +130,8 @@ async def test_permissions_on_exchanges(site):
     await site.user("bob", write="amq.default")
     await site.user("eve", "shop", read="*", write="*", configure="*")
     ann, bob, eve = (
-        site.broker.session(Principal(user), "", qualified_names=True).exchanges for user in ("ann", "bob", "eve")
+        BrokerSession(site.broker, Principal(user), "", qualified_names=True).exchanges
+        for user in ("ann", "bob", "eve")
     )
     denied = plait.PermissionDenied
     routes = [("", "mine"), ("", "other"), ("x", ""), ("", "shop.jobs")]
@@ -148,7 +149,7 @@ async def test_permissions_on_exchanges(site):
 @pytest.mark.verify
 async def test_every_node_routes_at_once_and_in_order_across_a_leader_kill(tmp_path):
     async with running_cluster(tmp_path) as cluster:
-        sessions = {node.node_id: node.broker.session(ANONYMOUS, "") for node in cluster.nodes}
+        sessions = {node.node_id: BrokerSession(node.broker, ANONYMOUS, "") for node in cluster.nodes}
         for node_id, session in sessions.items():
             name = f"q{node_id}"
             await session.admin.create("queue", name, {}).wait()

@@ -9,7 +9,7 @@ import trio
 import plait
 from cluster.admission import limit_log
 from cluster.catalogue import topics
-from node.broker import ANONYMOUS
+from node.broker import ANONYMOUS, BrokerSession
 from node.delivery import inflight_window
 from node.partition import stream_group_reads
 from tests.integration.clusters import running_cluster
@@ -30,7 +30,7 @@ async def test_refusal_is_counted_once_and_described_through_every_node(tmp_path
         monkeypatch.setattr(topics, "TOPICS_MAX", 1)
         nodes = list(map(cluster.node, (1, 2, 3)))
         for number, node in enumerate(nodes, start=1):
-            session = node.broker.session(ANONYMOUS, "")
+            session = BrokerSession(node.broker, ANONYMOUS, "")
             with pytest.raises(plait.Overloaded) as full:
                 await node.broker.publisher.publish("jobs", 0, batch_of(b"refused"), "c").wait()
             with pytest.raises(plait.LimitReached) as many:

@@ -21,6 +21,7 @@ from gateways.native.limits import GatewayLimits
 from gateways.native.server import NativeGateway
 from gateways.redis.server import RedisGateway
 from gateways.sqs.server import SqsGateway
+from node.broker import BrokerSession
 from plait.wire.addresses import split_address
 from plait.wire.passwords import hash_password
 from tests.integration.clusters import WAIT_S, running_cluster
@@ -117,12 +118,12 @@ async def test_users_see_only_their_names(tmp_path):
             for name in ("shop.orders", "shop.salaries", "orders"):
                 await admin.topic(name)
                 await broker.offsets.commit(f"{name}-reader", name, [(0, 0)]).wait()
-        found = await broker.session(Principal("ann"), "shop").overview.get().wait()
+        found = await BrokerSession(broker, Principal("ann"), "shop").overview.get().wait()
         assert [(each.name, each.subscriptions[0].name) for each in found.destinations] == [
             ("orders", "orders-reader")
         ]
         assert [(each.name, each.topics) for each in found.groups] == [("orders-reader", ["orders"])]
-        anonymous = broker.session(ANONYMOUS, "").overview
+        anonymous = BrokerSession(broker, ANONYMOUS, "").overview
         for request in (anonymous.get, anonymous.connections):
             with pytest.raises(plait.PermissionDenied):
                 request()
@@ -187,8 +188,8 @@ async def test_connections_and_consumers_of_all_protocols_are_seen_from_another_
                 await (await admin.queue(name)).publish_many([b"1", b"2"])
             try:
                 await trio.to_thread.run_sync(use_other_protocols, stack, ports, key)
-                seen = await broker.session(Principal("admin"), "").overview.connections().wait()
-                own = await broker.session(Principal("ann"), "").overview.connections().wait()
+                seen = await BrokerSession(broker, Principal("admin"), "").overview.connections().wait()
+                own = await BrokerSession(broker, Principal("ann"), "").overview.connections().wait()
                 found, rows = await overview_when(
                     broker, lambda rows: (rows["events"].consumed, len(rows["events"].subscriptions)) == (2, 4)
                 )

@@ -10,7 +10,8 @@ import trio
 
 import plait
 from cluster.auth.principal import Principal
-from node.broker.access.control import REFUSALS_LOGGED
+from node.broker import BrokerSession
+from node.broker.access_control import REFUSALS_LOGGED
 from plait import PermissionDenied
 from plait.wire.reply_queues import reply_queue_name
 from plait.worker.sources import QueueSource
@@ -168,7 +169,7 @@ async def test_namespaces_isolate_and_dotted_names_work(site):
     assert await names(unscoped) == ["shop.orders"]
     assert (await (await unscoped.queue("shop.orders")).receive())[0].value == b"secret"
 
-    session = site.broker.session(Principal("other"), "")  # as other protocols open it
+    session = BrokerSession(site.broker, Principal("other"), "")  # as other protocols open it
     created = await session.admin.create("queue", "shop.orders", {}).wait()
     assert (created.name, created.partitions_detail[0].end) == ("shop.orders", 0)
     assert [each.name for each in await session.admin.names("").wait()] == ["orders.created", "shop.orders"]

@@ -14,7 +14,7 @@ from gateways.http.api import actions, browse, connections, groups, resources
 from gateways.http.api.call import Call, Json, Params, decode_body, to_json
 from gateways.http.api.logins import Logins
 from gateways.http.responses import Refusal, json_response, method_not_allowed
-from node.broker import Broker
+from node.broker import Broker, BrokerSession
 from plait.version import __version__
 from plait.wire import errors
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
@@ -117,7 +117,7 @@ class Api:
         except UnicodeError:
             raise BadRequest("the URL is not valid UTF-8; percent-encode names as UTF-8") from None
         namespace = parameters.pop("namespace", "")
-        with closing(self._broker.session(principal, namespace, qualified_names=True)) as session:
+        with closing(BrokerSession(self._broker, principal, namespace, qualified_names=True)) as session:
             try:
                 return await handler(Call(self._env, session, request, parameters), *arguments)
             except PlaitError as error:
@@ -140,7 +140,7 @@ class Api:
             return {"login_required": True, "user": None, "version": __version__}
 
     def _describe_session(self, principal: Principal) -> Json:
-        with closing(self._broker.session(principal, "")) as session:
+        with closing(BrokerSession(self._broker, principal, "")) as session:
             return {
                 "login_required": self._broker.auth.required,
                 "user": principal.user or None,

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.backup import Definitions, Page
 from replication.runtime.promise import Promise
 
 
-class SessionBackup:
+class SessionBackup(GuardedService):
     """Covers all namespaces, whichever the session uses."""
-
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
 
     def definitions(self, with_strings: bool) -> Promise[Definitions]:
         self._guard.administer("back up or restore the cluster")

@@ -8,23 +8,18 @@ from typing import TypeVar
 
 from msgspec import structs
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.classic_groups import Assignment, Caller, GroupReport, Joined, MemberProfile, Synced
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 
 
-class SessionClassicGroups:
+class SessionClassicGroups(GuardedService):
     """Joining, describing or deleting a group, or removing its members, needs read permission on all its topics.
 
     Other requests name a member by its random id, which only those users can look up.
     """
-
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
 
     def issue_id(self, group: str, member_id: str) -> Promise[None]:
         return self._broker.classic_groups.issue_id(self._key(group), member_id)

@@ -6,19 +6,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from node.broker.access.guard import Guard
-from node.broker.access.permissions import Grant, NamespaceInfo, UserPermissions
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
+from node.broker.permissions import Grant, NamespaceInfo, UserPermissions
 from node.broker.results import ClusterStatus, SettingInfo
 from node.broker.users import AccessKeyInfo, UserInfo
 from replication.runtime.promise import Promise
 
 
-class SessionCluster:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionCluster(GuardedService):
     def status(self) -> Promise[ClusterStatus]:
         self._guard.require_administrator("see the cluster's status")
         return self._broker.cluster.status()
@@ -36,11 +31,7 @@ class SessionCluster:
         return self._broker.cluster.change_settings(values, reset)
 
 
-class SessionUsers:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionUsers(GuardedService):
     def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
         self._guard.administer("create a user", name, administrator=administrator)
         return self._broker.users.create(name, password_hash, administrator)
@@ -89,11 +80,7 @@ class SessionUsers:
             self._guard.require_administrator(action)
 
 
-class SessionPermissions:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionPermissions(GuardedService):
     def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
         self._guard.administer("grant permissions", user, **asdict(grant))
         return self._broker.permissions.grant(user, grant)

@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.declared_queues import QueueStatus
 from node.broker.direct_replies import Deliver
 from replication.runtime.promise import Promise
 
 
-class SessionDeclaredQueues:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionDeclaredQueues(GuardedService):
     def status(self, name: str, client: str, touch: bool = False) -> Promise[QueueStatus | None]:
         def localized(found: QueueStatus | None) -> QueueStatus | None:
             return found and replace(found, settings=self._guard.names.unqualify_settings(found.settings))
@@ -37,18 +32,14 @@ class SessionDeclaredQueues:
         return self._broker.exclusives.end(client)
 
 
-class SessionReplies:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._replies = broker.replies
-        self._guard = guard
-
+class SessionReplies(GuardedService):
     def open(self, token: str, deliver: Deliver) -> str:
         self._guard.shared_key("write", "reply address", "reply-to")  # a requester publishes its requests
-        return self._replies.open(self._guard.names.name, token, deliver)
+        return self._broker.replies.open(self._guard.names.name, token, deliver)
 
     def close(self, address: str) -> None:
-        self._replies.close(self._guard.names.name, address)
+        self._broker.replies.close(self._guard.names.name, address)
 
     def send(self, address: str, reply: bytes) -> Promise[int]:
         self._guard.require_producer()
-        return self._replies.send(self._guard.names.name, address, reply)
+        return self._broker.replies.send(self._guard.names.name, address, reply)

@@ -8,12 +8,12 @@ from functools import partial
 from msgspec.structs import replace
 
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
-from node.broker.access.control import RIGHTS, Right
 from node.broker.access.exchange_router import existing, find_destinations, find_exchange
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.access_control import RIGHTS, Right
 from node.broker.exchange_publisher import Destinations, Plan
 from node.broker.exchanges import BindingInfo, ExchangeInfo
+from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers
 from plait.wire.builder import Headers
@@ -27,10 +27,9 @@ PLANS_CACHED = 256
 """Maximum (exchange, routing key) pairs whose destinations a session caches."""
 
 
-class SessionExchanges:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
+class SessionExchanges(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
         self._namespace = guard.names.name
         self._catalogue = guard.catalogue
         self._plans: dict[tuple[str, str], Plan] = {}

@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import Exchange
-from node.broker.access.control import RIGHTS, Right
 from node.broker.access.exchange_router import existing, find_destinations, find_exchange
 from node.broker.access.exchanges import SessionExchanges
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.access_control import RIGHTS, Right
+from node.broker.facade import Broker
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound
 from plait.wire.exchanges import PREDECLARED
@@ -40,10 +40,9 @@ class Orphan(NamedTuple):
     attributes: Mapping[str, str]
 
 
-class SessionFanouts:
-    def __init__(self, broker: Services, guard: Guard, exchanges: SessionExchanges) -> None:
-        self._broker = broker
-        self._guard = guard
+class SessionFanouts(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard, exchanges: SessionExchanges) -> None:
+        super().__init__(broker, guard)
         self._exchanges = exchanges
         self._namespace = guard.names.name
         self._definitions = guard.catalogue.definitions

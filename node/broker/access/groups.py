@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.results import GroupInfo, GroupSummary
 from replication.runtime.promise import Promise
 
 
-class SessionOffsets:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionOffsets(GuardedService):
     def commit(
         self, subscription: str, name: str, positions: Sequence[tuple[int, int]], seek_epoch: int
     ) -> Promise[None]:
@@ -27,12 +22,8 @@ class SessionOffsets:
         return self._broker.offsets.committed(subscription, key)
 
 
-class SessionGroups:
+class SessionGroups(GuardedService):
     """A member is known by its random id, which only users who may read all the group's topics can look up."""
-
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
 
     def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int

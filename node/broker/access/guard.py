@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any, NoReturn, TypeVar
 
-from node.broker.access.control import RIGHTS, AccessControl, Right
 from node.broker.access.localize import localize
 from node.broker.access.namespace import Namespace
+from node.broker.access_control import RIGHTS, AccessControl, Right
 from node.broker.consumer import Attachment
+from node.broker.facade import Broker
 from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
 from plait.wire.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
@@ -187,3 +188,11 @@ class Guard:
         ):  # errors omit the prefix, so a grant of the name in the default namespace would not help
             return f"the unregistered namespace {self.names.name!r}"
         return "the default namespace"
+
+
+class GuardedService:
+    """One service of `Broker` as a session offers it: each method asks the guard, and then calls the broker."""
+
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard

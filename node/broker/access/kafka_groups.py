@@ -7,8 +7,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from cluster.consumer_groups.heartbeats import Heartbeat, MemberStatus
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.facade import Broker
 from node.coordinator.group_offsets import FetchedOffsets, GroupOffset
 from node.rpc.kafka_groups import GroupDescription
 from plait.wire.errors import BadRequest, NotFound, PermissionDenied
@@ -18,10 +18,9 @@ REGEX_CHARACTERS_MAX = 2_000
 REGEX_MEMORY_BYTES_MAX = 256 * 1024
 
 
-class SessionKafkaGroups:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
+class SessionKafkaGroups(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
         self._last_match: tuple[object, list[tuple[int, int]]] = (None, [])
 
     def require_topic(self, topic_id: int) -> str:

@@ -11,20 +11,14 @@ from typing import Any
 
 from cluster.catalogue.keys import KeyOutcome
 from cluster.model.key_commands import ChangeKeys
-from node.broker.access.control import RIGHTS, Right
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
+from node.broker.access_control import RIGHTS, Right
 from node.broker.keys import KeyState
-from node.broker.requests import spawn_request
 from node.strings.operations import Operation, Outcomes
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 
-class SessionKeys:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionKeys(GuardedService):
     async def refresh(self) -> None:
         self._guard.require_login()
         await self._broker.keys.refresh()
@@ -92,7 +86,7 @@ class SessionKeys:
         key = self._guard.key("configure", name)
         topic = self._guard.catalogue.topic(key)
         if topic is None or topic.topic_id != topic_id:
-            refreshed = spawn_request(self._broker.tasks, "keys-refresh", self.refresh())
+            refreshed = spawn(self._broker.tasks, "broker/keys-refresh", self.refresh())
             return refreshed.map(lambda _: False)  # waits until the other nodes know too
         self._guard.log("delete", key)
         return self._broker.keys.delete_topic(topic)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import Guard, GuardedService
 from node.broker.consumer import Attachment
 from node.broker.consumers import ConsumerOptions
+from node.broker.facade import Broker
 from node.broker.lease_holders import LeaseHolders
 from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import MessageTrace, PeekPage, PendingPage
@@ -25,14 +25,10 @@ from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
 
 
-class SessionPublisher:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._publisher = broker.publisher
-        self._guard = guard
-
+class SessionPublisher(GuardedService):
     def new_producer(self) -> Promise[tuple[int, int]]:
         self._guard.require_producer()
-        return self._publisher.new_producer()
+        return self._broker.publisher.new_producer()
 
     def publish(
         self,
@@ -43,24 +39,22 @@ class SessionPublisher:
         wait_ms: int = -1,
         flow: FlowControl | None = None,
     ) -> Promise[Published]:
-        return self._publisher.publish(self._guard.key("write", name), partition, batch, client, wait_ms, flow)
+        return self._broker.publisher.publish(
+            self._guard.key("write", name), partition, batch, client, wait_ms, flow
+        )
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
-        return self._publisher.originals(self._guard.key("write", name), dedup_ids)
+        return self._broker.publisher.originals(self._guard.key("write", name), dedup_ids)
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Locate a partition after a publish to it. Never raises, since that publish may precede a revocation."""
-        return self._publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
+        return self._broker.publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
 
     def client_gone(self, client: str) -> None:
-        self._publisher.client_gone(client)
+        self._broker.publisher.client_gone(client)
 
 
-class SessionReader:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._reader = broker.reader
-        self._guard = guard
-
+class SessionReader(GuardedService):
     def fetch(
         self, name: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool = False
     ) -> Promise[Fetched]:
@@ -69,35 +63,34 @@ class SessionReader:
             key = self._guard.key("read", name)
         except PlaitError as error:
             return rejected(error)
-        promise = self._reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
+        promise = self._broker.reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
         return self._guard.watch_poll(key, promise)
 
     def partition_count(self, name: str) -> int | None:
         """Count the partitions of a topic that was just fetched by a pinned name. None for another name."""
         pinned = parse_pinned(name)
-        return None if pinned is None else self._reader.partition_count(pinned.topic_id)
+        return None if pinned is None else self._broker.reader.partition_count(pinned.topic_id)
 
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
-        return self._reader.locate(self._guard.visible_key(name), partition, at)
+        return self._broker.reader.locate(self._guard.visible_key(name), partition, at)
 
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
         query = query._replace(subscription=self._guard.names.qualify(query.subscription))
-        return self._reader.peek(self._guard.key("read", name), partition, query)
+        return self._broker.reader.peek(self._guard.key("read", name), partition, query)
 
     def pending(self, name: str, partition: int, query: PendingQuery) -> Promise[PendingPage]:
         query = query._replace(subscription=self._guard.names.qualify(query.subscription))
-        return self._reader.pending(self._guard.key("read", name), partition, query)
+        return self._broker.reader.pending(self._guard.key("read", name), partition, query)
 
     def trace(self, name: str, partition: int, query: TraceQuery) -> Promise[MessageTrace]:
         query = query._replace(subscription=self._guard.names.qualify(query.subscription))
-        return self._guard.localized(self._reader.trace(self._guard.key("read", name), partition, query))
+        return self._guard.localized(self._broker.reader.trace(self._guard.key("read", name), partition, query))
 
 
-class SessionConsumerService:
-    def __init__(self, broker: Services, guard: Guard, holders: LeaseHolders) -> None:
+class SessionConsumerService(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard, holders: LeaseHolders) -> None:
+        super().__init__(broker, guard)
         self._holders = holders
-        self._broker = broker
-        self._guard = guard
 
     def attach(
         self,
@@ -121,11 +114,10 @@ class SessionConsumerService:
         return promise
 
 
-class SessionReceiver:
-    def __init__(self, broker: Services, guard: Guard, holders: LeaseHolders) -> None:
+class SessionReceiver(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard, holders: LeaseHolders) -> None:
+        super().__init__(broker, guard)
         self._holders = holders
-        self._broker = broker
-        self._guard = guard
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)

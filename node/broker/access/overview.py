@@ -4,27 +4,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from node.broker.access.control import RIGHTS
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
+from node.broker.access_control import RIGHTS
 from node.broker.overview_results import ConnectionInfo, Destination, Overview, Stuck
-from node.broker.requests import spawn_request
 from node.monitoring.totals import in_slices
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 
-class SessionOverview:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionOverview(GuardedService):
     def get(self) -> Promise[Overview]:
         """Return the queues, topics and groups that the user could also list."""
         guard = self._guard
         guard.require_login()
         if guard.unrestricted and not (guard.names.prefix or guard.names.escapes):
             return self._broker.overview.get()
-        return spawn_request(self._broker.tasks, "overview", self._visible())
+        return spawn(self._broker.tasks, "broker/overview", self._visible())
 
     def diagnose(self, name: str) -> Promise[list[Stuck]]:
         return self._broker.overview.diagnose(self._guard.visible_key(name))

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.partition.exporter import ExportedPage
 from replication.runtime.promise import Promise
 
 
-class SessionTransfers:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionTransfers(GuardedService):
     def export_page(
         self, key: str, partition: int, export_id: str, offset: int, position: int
     ) -> Promise[ExportedPage]:

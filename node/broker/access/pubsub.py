@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from node.broker.access.control import RIGHTS
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.access_control import RIGHTS
+from node.broker.facade import Broker
 from node.broker.glob import compile_glob
 from node.broker.pubsub import Deliver, SubscriptionKind, check_name
 from plait.wire.errors import LimitReached
@@ -17,10 +17,9 @@ SUBSCRIPTIONS_MAX = 1_000_000
 """Maximum subscriptions of each kind that one client may have."""
 
 
-class SessionPubSub:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._pubsub = broker.pubsub
-        self._guard = guard
+class SessionPubSub(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
         self._client: Deliver | None = None
         self.subscriptions: dict[SubscriptionKind, dict[bytes, None]] = {kind: {} for kind in SubscriptionKind}
         """The client's subscriptions, oldest first. Read-only."""
@@ -47,7 +46,7 @@ class SessionPubSub:
         counts = []
         try:
             for name in names:
-                self._pubsub.subscribe(self._guard.names.name, kind, name, self._deliver)
+                self._broker.pubsub.subscribe(self._guard.names.name, kind, name, self._deliver)
                 own[name] = None
                 counts.append(len(own))
         except LimitReached:
@@ -59,7 +58,7 @@ class SessionPubSub:
     def unsubscribe(self, kind: SubscriptionKind, name: bytes) -> None:
         if name in self.subscriptions[kind]:
             del self.subscriptions[kind][name]
-            self._pubsub.unsubscribe(self._guard.names.name, kind, name, self._deliver)
+            self._broker.pubsub.unsubscribe(self._guard.names.name, kind, name, self._deliver)
 
     def unsubscribe_all(self) -> None:
         for kind, names in self.subscriptions.items():
@@ -69,7 +68,7 @@ class SessionPubSub:
     def publish(self, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
         check_name(channel)
         self._guard.require("write", self._key(channel))
-        return self._pubsub.publish(self._guard.names.name, kind, channel, message)
+        return self._broker.pubsub.publish(self._guard.names.name, kind, channel, message)
 
     def channels(self, kind: SubscriptionKind, pattern: bytes) -> Promise[list[bytes]]:
         """List the channels with subscribers that match a pattern and on which the user has a right."""
@@ -80,7 +79,7 @@ class SessionPubSub:
     def count(self, kind: SubscriptionKind, names: Sequence[bytes] | None) -> Promise[Counter[bytes]]:
         """Count subscribers by name, leaving out the names on which the user has no right."""
         self._guard.require_login()
-        return self._pubsub.count(self._guard.names.name, kind, names).map(
+        return self._broker.pubsub.count(self._guard.names.name, kind, names).map(
             lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *RIGHTS)})
         )
 

@@ -18,7 +18,6 @@ from node.broker.access.namespace import Namespace
 from node.broker.access.overview import SessionOverview
 from node.broker.access.partition_transfer import SessionTransfers
 from node.broker.access.pubsub import SessionPubSub
-from node.broker.access.services import Services
 from node.broker.access.stream_admin import SessionStreamAdmin
 from node.broker.access.stream_groups import SessionStreamGroups
 from node.broker.access.streams import SessionStreams
@@ -27,6 +26,7 @@ from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscr
 from node.broker.access.topology import SessionTopology
 from node.broker.access.transactional_producers import SessionProducers
 from node.broker.access.transactions import SessionTransactions
+from node.broker.facade import Broker
 from node.broker.lease_holders import LeaseHolders
 
 
@@ -37,7 +37,13 @@ class BrokerSession:
     operation raises PermissionDenied, or rejects with it if the decision needs a lookup.
     """
 
-    def __init__(self, broker: Services, principal: Principal, namespace: str, qualified_names: bool) -> None:
+    def __init__(
+        self, broker: Broker, principal: Principal, namespace: str, *, qualified_names: bool = False
+    ) -> None:
+        """Raises NameInvalid.
+
+        With `qualified_names`, "shop.orders" in the default namespace means "orders" in the namespace "shop".
+        """
         self.limits = broker.limits
         self.limits_reached = broker.access.limits_reached
         self.cluster_id = broker.cluster_id

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.rpc.stream_idempotence import ConfigureIdempotenceRpc, DescribeIdempotenceRpc
 from node.rpc.stream_references import DeleteReferencedRpc
 from node.state.handlers.stream_references import STEP_ENTRIES
@@ -17,11 +16,7 @@ from node.state.stream_idempotence import IdempotenceInfo
 from replication.runtime.promise import Promise
 
 
-class SessionStreamAdmin:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionStreamAdmin(GuardedService):
     async def delete(self, name: str, ids: Sequence[int], ref: References, group: bytes | None) -> list[int]:
         """Delete entries, after acknowledging them in `group` if it is given. Return an Outcome for each."""
         if group is not None:

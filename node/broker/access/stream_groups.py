@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.stream_groups import GroupsInfo, StreamGroupHandle
 
 
-class SessionStreamGroups:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionStreamGroups(GuardedService):
     def open(self, name: str, group: bytes) -> StreamGroupHandle:
         """Each request of the handle checks the permission."""
         return self._broker.stream_groups.open(lambda: self._guard.key("read", name), group)

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.streams import Append, Page, StreamInfo, Trim, may_exhaust_ids
 from node.rpc.streams import DeleteEntriesRpc, DescribeStreamRpc, ReadStreamRpc, SetStreamIdRpc, TrimStreamRpc
 from replication.runtime.promise import Promise
 
 
-class SessionStreams:
+class SessionStreams(GuardedService):
     """Removing entries or using up the IDs needs the configure permission, like deleting a topic's records."""
-
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
 
     def append(self, name: str, append: Append) -> Promise[int]:
         if append.trim is not None or may_exhaust_ids(append.id):

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.topic_logs import FetchOptions, PartitionFetch
 from node.partition.fetch import Located
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
 
-class SessionLogs:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionLogs(GuardedService):
     async def fetch_many(self, fetches: Sequence[PartitionFetch], options: FetchOptions) -> None:
         """Replaces each fetch's name with its key."""
         names = [fetch.name for fetch in fetches]

@@ -9,11 +9,10 @@ from msgspec import convert
 from cluster.catalogue.topics import Expected
 from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
-from node.broker.access.control import RIGHTS
 from node.broker.access.dead_letter_exchanges import exchange_key
 from node.broker.access.dead_letter_router import exchange_leads_to
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.access_control import RIGHTS
 from node.broker.filtered_fetch import FetchFrom
 from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo
 from node.broker.subscriptions import describe_subscription
@@ -22,14 +21,10 @@ from node.partition.fetch import Fetched
 from node.state.redrive import RedriveSpec
 from plait.wire.filters import Filter
 from plait.wire.reply_queues import REPLY_QUEUE_SETTINGS, reply_queue_owner
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 
 
-class SessionAdmin:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionAdmin(GuardedService):
     def create(self, kind: str, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
         guard = self._guard
@@ -86,11 +81,7 @@ class SessionAdmin:
         return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name)))
 
 
-class SessionQueues:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionQueues(GuardedService):
     def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
         key = self._guard.key("read", name)
         self._guard.log("purge", key)
@@ -142,11 +133,7 @@ class SessionQueues:
             guard.require("write" if sources[source] == "queue" else "read", source)
 
 
-class SessionSubscriptions:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionSubscriptions(GuardedService):
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
         key, name = guard.key("read", topic), guard.names.qualify(name)
@@ -164,9 +151,7 @@ class SessionSubscriptions:
             _require_dead_letter(self._guard, key, settings)
             return self._broker.subscriptions.subscribe(key, name, settings)
         check_same(name, found.settings, settings)
-        promise: Promise[SubscriptionInfo] = Promise()
-        promise.resolve(convert(describe_subscription(found), SubscriptionInfo))
-        return promise
+        return resolved(convert(describe_subscription(found), SubscriptionInfo))
 
     def change(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard

@@ -10,9 +10,8 @@ from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
 from cluster.model.topic_settings import Kind, Settings, settings_from
 from cluster.placement.leader_lookup import Leader
-from node.broker.access.control import RIGHTS, Right
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
+from node.broker.access_control import RIGHTS, Right
 from node.broker.topology import Endpoint
 from replication.runtime.promise import Promise
 
@@ -34,11 +33,7 @@ class TopicView:
         return len(self.groups)
 
 
-class SessionTopology:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionTopology(GuardedService):
     @property
     def node_id(self) -> int:
         return self._broker.topology.node_id

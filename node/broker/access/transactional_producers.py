@@ -10,18 +10,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from cluster.transactions.table import ProducerEpoch
-from node.broker.access.guard import Guard
-from node.broker.access.services import Services
+from node.broker.access.guard import GuardedService
 from node.broker.transactional_producers import Committer, PartitionProducer, ProducerStatus
 from node.broker.transactions import TransactionKey
 from node.coordinator.group_offsets import GroupOffset
 
 
-class SessionProducers:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
-
+class SessionProducers(GuardedService):
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch) -> ProducerEpoch:
         return await self._broker.producers.init(self._name(name), timeout_ms, held, self._guard.user)
 

@@ -11,22 +11,20 @@ from dataclasses import replace
 from typing import TypeVar
 
 from cluster.transactions.table import ABORTED, COMMITTED, STATES, Decision, ProducerEpoch
-from node.broker.access.guard import NAMES_CACHED, Guard
-from node.broker.access.services import Services
-from node.broker.requests import spawn_request
+from node.broker.access.guard import NAMES_CACHED, Guard, GuardedService
+from node.broker.facade import Broker
 from node.broker.results import TransactionInfo
 from node.broker.transactions import TransactionKey
 from node.delivery.subscription import Settled
 from plait.wire.errors import NotFound
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 T = TypeVar("T")
 
 
-class SessionTransactions:
-    def __init__(self, broker: Services, guard: Guard) -> None:
-        self._broker = broker
-        self._guard = guard
+class SessionTransactions(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
         self._begun: dict[str, TransactionKey] = {}
 
     def begin(self, name: str, timeout_ms: int) -> Promise[ProducerEpoch]:
@@ -118,7 +116,7 @@ class SessionTransactions:
                     self._require(found)
             return await request().wait()
 
-        return spawn_request(self._broker.tasks, "transaction", run())
+        return spawn(self._broker.tasks, "broker/transaction", run())
 
     def _require(self, found: TransactionInfo) -> TransactionInfo:
         if not self._may_use(found):

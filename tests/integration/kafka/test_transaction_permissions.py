@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from cluster.auth.principal import Principal
-from node.broker import ProducerEpoch, TransactionKey
+from node.broker import BrokerSession, ProducerEpoch, TransactionKey
 from node.broker.transactional_producers import Committer
 from node.coordinator.group_offsets import GroupOffset
 from plait import PermissionDenied
@@ -21,7 +21,7 @@ async def test_id_belongs_to_its_user_even_between_transactions(site):
         await site.admin.topic(name)
     await site.user("alice", read="a", write="a")
     native_bob = await site.user("bob", read="b", write="b")
-    alice, bob, admin = (site.broker.session(Principal(name), "") for name in ("alice", "bob", "admin"))
+    alice, bob, admin = (BrokerSession(site.broker, Principal(name), "") for name in ("alice", "bob", "admin"))
     key = TransactionKey("tx", *await alice.producers.init("tx", 10_000, NEW))
     await alice.producers.add_partitions(key, [("a", 0)])
     await alice.producers.add_group(key, "readers")

@@ -1,6 +1,5 @@
 """A Kafka session without a broker, whose test answers the requests."""
 
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 from cluster.admission.limits import NodePressure
@@ -18,7 +17,7 @@ class Scripted:
         self.driver, node = Mock(), Mock()
         node.auth.new_login.return_value.required = login_required
         node.pressure = NodePressure()
-        node.session.return_value.names = SimpleNamespace(error=lambda error: error)
+        node.access.listeners = {}
         routes = {api.key: (api, self._handle) for api in apis}
         self.session = Session(
             Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes, Counters()

@@ -14,8 +14,8 @@ from gateways.native.counters import Counters
 from gateways.native.handlers.table import HANDLERS
 from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session
-from node.broker import BrokerSession, TopicInfo
-from node.broker.access.control import AccessControl
+from node.broker import TopicInfo
+from node.broker.access_control import AccessControl
 from plait.wire import responses
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.declaration import Request
@@ -97,9 +97,6 @@ class ScriptedBroker:
         for part in ("cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver", "users"):
             setattr(self, part, ScriptedPart(self, part))
         self.access = AccessControl(Catalogue(), None, lambda: False, LimitLog(LimitCounts(), lambda: 0))
-
-    def session(self, principal, namespace, qualified_names):
-        return BrokerSession(self, principal, namespace, qualified_names)
 
     def __getattr__(self, method: str) -> Callable[..., Promise[Any]]:
         if method.startswith("_"):

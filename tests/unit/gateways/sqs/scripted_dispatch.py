@@ -17,7 +17,7 @@ class ScriptedDispatch:
         self.calls, self.outcome = [], {}
         node = Mock()
         node.auth.required = False
-        node.session.return_value.names.error = lambda error: error
+        node.access.listeners = {}
         env = SimpleNamespace(random=Random(0), clock=SimpleNamespace(wall_ms=lambda: 0))
         self.context = Context(env, node, ListenerCounters(), "http", "127.0.0.1:9324")
         handlers = {

@@ -9,6 +9,7 @@ import pytest
 
 from cluster.model.commands import CreateTopic
 from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer
+from node.broker.service import BrokerContext
 from node.broker.subscriptions import TopicSubscriptions
 from node.partition.describe import PartitionStats
 from replication.runtime.promise import Promise
@@ -43,7 +44,6 @@ async def test_subscription_is_kept_if_another_consumer_may_have_left_dead_lette
     )
     routes: Any = SimpleNamespace(stopped=False, call=lambda group, question: answered(stats))
     unused: Any = None
-    await TopicSubscriptions(metadata, unused, routes, unused, unused)._submit_with_retry(
-        UnregisterConsumer(number, "1.1.1", True, 6)
-    )
+    context = BrokerContext(metadata, unused, routes, unused, unused, unused, unused, unused)
+    await TopicSubscriptions(context)._submit_with_retry(UnregisterConsumer(number, "1.1.1", True, 6))
     assert (state.catalogue.subscriptions.by_id(number) is not None) == stays

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import pytest
 import trio
@@ -16,6 +16,7 @@ from cluster.model.features import FEATURES
 from cluster.model.topic_settings import QueueSettings
 from node.broker.publisher import Publisher
 from node.broker.resolver import NameResolver
+from node.broker.service import BrokerContext
 from node.groups.leader_cache import LeaderCache
 from node.groups.registry import GroupRegistry
 from node.metadata.service import Metadata
@@ -26,7 +27,6 @@ from node.records.validation import BatchValidator
 from node.replicas import Replicas
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import PublishForwarder
-from node.routing.rpc_client import RpcClient
 from node.routing.rpc_server import PUBLISH, RpcServer
 from node.state.forward_dedup import incarnation_of
 from plait.wire.batch import BatchBuilder, BatchLimits, read_header
@@ -183,16 +183,11 @@ async def test_publish_is_dropped_if_the_client_disconnects_during_validation(nu
         cluster_id="", node_id=1, incarnation=1, catalogue=catalogue, resolve=catalogue.topic
     )
     resolver = NameResolver(cast(Metadata, metadata), node.tasks)
-    publisher = Publisher(
-        cast(Metadata, metadata),
-        resolver,
-        cast(RpcClient, None),
-        node.tasks,
-        node.replicas,
-        node.forwarder,
-        Partitioner(1),
-        BatchLimits(),
+    unused = cast(Any, None)
+    context = BrokerContext(
+        cast(Metadata, metadata), resolver, unused, node.replicas, unused, node.tasks, unused, BatchLimits()
     )
+    publisher = Publisher(context, node.forwarder, Partitioner(1))
     promises = [publisher.publish("orders", 0, batch_of(LARGE), "client") for _ in range(2)]
     await wait_all_tasks_blocked()
     publisher.client_gone("client")

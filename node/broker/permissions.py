@@ -11,13 +11,11 @@ from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model.account_commands import ChangePermissions
 from cluster.model.definition_commands import ClearPermissions, CreateVirtualHost, DeleteVirtualHost
 from cluster.model.names import check_namespace
-from node.broker.access.control import RIGHTS
-from node.broker.requests import spawn_request
-from node.metadata.service import Metadata
+from node.broker.access_control import RIGHTS
+from node.broker.service import BrokerService, spawned
 from plait.wire.errors import BadRequest, InUse, NameInvalid, NotFound
 from plait.wire.names import ESCAPE
 from plait.wire.reply_queues import REPLY_PREFIX
-from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 
 NAMES_SHOWN = 5
@@ -50,41 +48,20 @@ class NamespaceInfo:
     topics: int
 
 
-class PermissionAdmin:
+class PermissionAdmin(BrokerService):
     """Changes permissions and the registered namespaces (`Broker.permissions`)."""
-
-    def __init__(self, metadata: Metadata, tasks: Tasks) -> None:
-        self._metadata = metadata
-        self._tasks = tasks
 
     def grants_of(self, user: str) -> list[Grant]:
         """Return a user's permissions from the local catalogue."""
-        definitions = self._metadata.catalogue.definitions
+        definitions = self._catalogue.definitions
         return [
             Grant(definitions.hosts.find(host).namespace, *(split_rules(getattr(each, right)) for right in RIGHTS))
             for host, each in definitions.users.permissions_of(user).items()
         ]
 
-    def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
+    @spawned("grant")
+    async def grant(self, user: str, grant: Grant) -> list[Grant]:
         """Add patterns, registering the namespace if that adopts nothing. Return all the user's permissions."""
-        return spawn_request(self._tasks, "grant", self._grant(user, grant))
-
-    def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
-        """Remove the given patterns, or `everything` in the namespace. Return the user's remaining permissions."""
-        return spawn_request(self._tasks, "revoke", self._revoke(user, grant, everything))
-
-    def namespaces(self) -> Promise[list[NamespaceInfo]]:
-        return spawn_request(self._tasks, "namespaces", self._namespaces())
-
-    def create_namespace(self, name: str, adopt: bool) -> Promise[list[str]]:
-        """Register a namespace and return the first keys that it adopts. Rejects with InUse unless `adopt`."""
-        return spawn_request(self._tasks, "create namespace", self._create_namespace(name, adopt))
-
-    def delete_namespace(self, name: str) -> Promise[None]:
-        """Delete an empty namespace and all permissions in it. Rejects with NotFound or InUse."""
-        return spawn_request(self._tasks, "delete namespace", self._delete_namespace(name))
-
-    async def _grant(self, user: str, grant: Grant) -> list[Grant]:
         if not join_rules([*grant.read, *grant.write, *grant.configure]):
             raise BadRequest("a grant needs a read, write or configure pattern, such as '*'; nothing was changed")
         await self._find_user(user)
@@ -92,16 +69,41 @@ class PermissionAdmin:
             await self._create_namespace(grant.namespace, False)
         return await self._change(user, grant, remove=False)
 
-    async def _revoke(self, user: str, grant: Grant, everything: bool) -> list[Grant]:
+    @spawned("revoke")
+    async def revoke(self, user: str, grant: Grant, everything: bool) -> list[Grant]:
+        """Remove the given patterns, or `everything` in the namespace. Return the user's remaining permissions."""
         await self._find_user(user)
         if not everything:
             return await self._change(user, grant, remove=True)
         await self._metadata.submit_nowait(ClearPermissions(self._host(grant.namespace).name, user, 0)).wait()
         return self.grants_of(user)
 
+    @spawned("namespaces")
+    async def namespaces(self) -> list[NamespaceInfo]:
+        await self._metadata.read_barrier()
+        catalogue = self._catalogue
+        counts = Counter(
+            (each.name.partition(".")[0], each.kind) for each in catalogue.topics() if "." in each.name
+        )
+        names = sorted(host.namespace for host in catalogue.definitions.hosts.all() if host.namespace)
+        return [NamespaceInfo(name, counts[name, "queue"], counts[name, "topic"]) for name in names]
+
+    def create_namespace(self, name: str, adopt: bool) -> Promise[list[str]]:
+        """Register a namespace and return the first keys that it adopts. Rejects with InUse unless `adopt`."""
+        return self._spawn("create namespace", self._create_namespace(name, adopt))
+
+    @spawned("delete namespace")
+    async def delete_namespace(self, name: str) -> None:
+        """Delete an empty namespace and all permissions in it. Rejects with NotFound or InUse."""
+        await self._metadata.read_barrier()
+        host = self._host(name)
+        if keys := self._keys(f"{name}.") + self._keys(f"{ESCAPE}{name}.") if name else []:
+            raise InUse(f"namespace {name!r} was not deleted: delete {_listing(keys)} first")
+        await self._metadata.submit_nowait(DeleteVirtualHost(host.name, 0)).wait()
+
     async def _find_user(self, user: str) -> None:
         await self._metadata.read_barrier()
-        if self._metadata.catalogue.definitions.users.get(user) is None:
+        if self._catalogue.definitions.users.get(user) is None:
             raise NotFound(f"there is no user {user!r:.300}; nothing was changed: create the user first")
 
     async def _change(self, user: str, grant: Grant, remove: bool) -> list[Grant]:
@@ -110,20 +112,11 @@ class PermissionAdmin:
         await self._metadata.submit_nowait(command).wait()
         return self.grants_of(user)
 
-    async def _namespaces(self) -> list[NamespaceInfo]:
-        await self._metadata.read_barrier()
-        catalogue = self._metadata.catalogue
-        counts = Counter(
-            (each.name.partition(".")[0], each.kind) for each in catalogue.topics() if "." in each.name
-        )
-        names = sorted(host.namespace for host in catalogue.definitions.hosts.all() if host.namespace)
-        return [NamespaceInfo(name, counts[name, "queue"], counts[name, "topic"]) for name in names]
-
     async def _create_namespace(self, name: str, adopt: bool) -> list[str]:
         if not check_namespace(name) or f"{name}." == REPLY_PREFIX:
             raise NameInvalid(f"namespace {name!r} is reserved; choose another one")
         await self._metadata.read_barrier()
-        if self._metadata.catalogue.definitions.hosts.of_namespace(name) is not None:
+        if self._catalogue.definitions.hosts.of_namespace(name) is not None:
             return []
         adopted = self._adoptable(f"{name}.")
         if adopted and not adopt:
@@ -134,22 +127,15 @@ class PermissionAdmin:
         await self._metadata.submit_nowait(CreateVirtualHost(name, name, 0)).wait()
         return self._adoptable(f"{name}.")[:ADOPTED_LISTED]
 
-    async def _delete_namespace(self, name: str) -> None:
-        await self._metadata.read_barrier()
-        host = self._host(name)
-        if keys := self._keys(f"{name}.") + self._keys(f"{ESCAPE}{name}.") if name else []:
-            raise InUse(f"namespace {name!r} was not deleted: delete {_listing(keys)} first")
-        await self._metadata.submit_nowait(DeleteVirtualHost(host.name, 0)).wait()
-
     def _host(self, namespace: str) -> VirtualHost:
-        host = self._metadata.catalogue.definitions.hosts.of_namespace(namespace)
+        host = self._catalogue.definitions.hosts.of_namespace(namespace)
         if host is None:
             raise NotFound(f"there is no namespace {namespace!r:.100}; nothing was changed")
         return host
 
     def _adoptable(self, prefix: str) -> list[str]:
         """Include dead-letter targets that do not exist yet, since their sources would write to the namespace."""
-        catalogue = self._metadata.catalogue
+        catalogue = self._catalogue
         keys = set()
         for topic in catalogue.topics():
             shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
@@ -157,7 +143,7 @@ class PermissionAdmin:
         return sorted(key for key in keys if key and key.startswith(prefix))
 
     def _keys(self, prefix: str) -> list[str]:
-        return sorted(each.name for each in self._metadata.catalogue.topics() if each.name.startswith(prefix))
+        return sorted(each.name for each in self._catalogue.topics() if each.name.startswith(prefix))
 
 
 def _listing(keys: list[str]) -> str:

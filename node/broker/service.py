@@ -1,0 +1,70 @@
+"""The base of the broker facade's services: their shared dependencies, and how they run requests."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import wraps
+from typing import Concatenate, ParamSpec, TypeVar
+
+from node.broker.resolver import NameResolver
+from node.metadata.service import Metadata
+from node.replicas import Replicas
+from node.routing.rpc_client import RpcClient
+from plait.wire.batch import BatchLimits
+from replication.peers.peers import Peers
+from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise, spawn
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerContext:
+    """The parts of a node that the broker's services share."""
+
+    metadata: Metadata
+    resolver: NameResolver
+    rpc: RpcClient
+    replicas: Replicas
+    peers: Peers
+    tasks: Tasks
+    clock: Clock
+    limits: BatchLimits
+
+
+class BrokerService:
+    """One group of the operations of `Broker`."""
+
+    def __init__(self, context: BrokerContext) -> None:
+        self._metadata = context.metadata
+        self._catalogue = context.metadata.catalogue
+        self._resolver = context.resolver
+        self._rpc = context.rpc
+        self._replicas = context.replicas
+        self._peers = context.peers
+        self._tasks = context.tasks
+        self._clock = context.clock
+        self._limits = context.limits
+
+    def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
+        return spawn(self._tasks, f"broker/{name}", work)
+
+
+S = TypeVar("S", bound=BrokerService)
+
+
+def spawned(
+    name: str,
+) -> Callable[[Callable[Concatenate[S, P], Awaitable[T]]], Callable[Concatenate[S, P], Promise[T]]]:
+    """Make an async method run in its own task and return a promise. The task continues if the caller leaves."""
+
+    def decorate(method: Callable[Concatenate[S, P], Awaitable[T]]) -> Callable[Concatenate[S, P], Promise[T]]:
+        @wraps(method)
+        def start(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Promise[T]:
+            return self._spawn(name, method(self, *args, **kwargs))
+
+        return start
+
+    return decorate
