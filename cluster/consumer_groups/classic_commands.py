@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from msgspec import DecodeError, Struct, msgpack
 
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandUnknown
 
 CLASSIC_COMMAND = 155
 """First byte, which distinguishes these commands from others in the same log."""

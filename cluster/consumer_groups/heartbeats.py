@@ -18,7 +18,7 @@ from cluster.consumer_groups.membership import (
     Member,
     unknown_member_error,
 )
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandUnknown
 from plait.wire.errors import StaleGeneration
 
 HEARTBEAT_COMMAND = 166

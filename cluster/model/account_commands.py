@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import field
+
+from cluster.model.command_table import CATALOGUE, command
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 90, since=6)
 class EnableAuthentication:
     """Create the user `admin` and require logins. If they are required already, do nothing unless `reset`."""
 
@@ -16,7 +17,7 @@ class EnableAuthentication:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 91, since=6)
 class CreateAccount:
     name: str
     password_hash: str = field(repr=False)
@@ -24,14 +25,14 @@ class CreateAccount:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 92, since=6)
 class ChangePassword:
     name: str
     password_hash: str = field(repr=False)
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 93, since=6)
 class DeleteAccount:
     """Delete a user, unless it is the last administrator."""
 
@@ -39,7 +40,7 @@ class DeleteAccount:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 88, since=6)
 class ChangeAdministrator:
     """Promote a user, or demote one that is not the last administrator."""
 
@@ -48,7 +49,7 @@ class ChangeAdministrator:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 89, since=6)
 class ChangePermissions:
     """Add or remove rules (see cluster/auth/patterns.py). It is a delta, so concurrent changes all take effect."""
 
@@ -61,7 +62,7 @@ class ChangePermissions:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 210, since=6)
 class CreateAccessKey:
     user: str
     key_id: str
@@ -69,7 +70,7 @@ class CreateAccessKey:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 211, since=6)
 class DeleteAccessKey:
     user: str
     key_id: str
@@ -86,13 +87,3 @@ AccountCommand = (
     | CreateAccessKey
     | DeleteAccessKey
 )
-ACCOUNT_NUMBERS: dict[type[Any], int] = {
-    ChangeAdministrator: 88,
-    ChangePermissions: 89,
-    EnableAuthentication: 90,
-    CreateAccount: 91,
-    ChangePassword: 92,
-    DeleteAccount: 93,
-    CreateAccessKey: 210,
-    DeleteAccessKey: 211,
-}

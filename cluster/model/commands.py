@@ -1,49 +1,30 @@
-"""Catalogue commands and their encoding in the metadata log.
-
-A command is the CBOR array [FORMAT, kind, *fields]. New versions may only append fields or kinds. A replica must
-stop at an unknown kind (CommandUnknown).
-"""
+"""Catalogue commands for nodes, topics and placement, and the union of all catalogue commands."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass, field
-from typing import Any, get_origin, get_type_hints
+from dataclasses import field
+from typing import Any
 
-import cbor2
-
-from cluster.model.account_commands import ACCOUNT_NUMBERS, AccountCommand
-from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, ConfigureFanout, Definition
+from cluster.model.account_commands import AccountCommand
+from cluster.model.command_table import CATALOGUE, command
+from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import (
-    ACCOUNTING_FEATURE,
-    AUTHENTICATION_FEATURE,
-    DEFINITIONS_FEATURE,
-    EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,
-    PARITY_FEATURE,
 )
-from cluster.model.key_commands import KEY_NUMBERS, KeyCommand, MoveStrings, RewindTime
+from cluster.model.key_commands import KeyCommand, MoveStrings, RewindTime
 from cluster.model.names import feature_of_name
 from cluster.model.subscription_commands import (
-    SUBSCRIPTION_NUMBERS,
     ChangeSubscription,
     Subscribe,
     SubscriptionCommand,
 )
 from cluster.model.subscription_settings import SubscriptionSettings
 from cluster.model.topic_settings import KINDS, declared_feature, feature_of_partitions, feature_of_settings
-from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
-FORMAT = 1
-"""Version of the encoding of commands."""
 
-
-class CommandUnknown(NewerVersion):
-    """A committed command that this version cannot read."""
-
-
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 1)
 class Bootstrap:
     """Initialize the cluster with its id and internal topics."""
 
@@ -55,7 +36,7 @@ class Bootstrap:
     """Partition count of the internal topic for offsets and consumer groups. Fixed for the cluster's lifetime."""
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 6)
 class AddNode:
     """Allocate an id to a joining node. A retry with the same `disk` (data directory id) gets the same id."""
 
@@ -69,7 +50,7 @@ class AddNode:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 2)
 class RegisterNode:
     """Record that a node has started or restarted, with its current addresses.
 
@@ -91,7 +72,7 @@ class RegisterNode:
     """The highest feature level the node supports."""
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 7)
 class ChangeNode:
     """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
 
@@ -100,7 +81,7 @@ class ChangeNode:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 12)
 class SetLiveness:
     """Mark a node as dead or alive again. Ignored if `incarnation` is not the node's current start count."""
 
@@ -110,7 +91,7 @@ class SetLiveness:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 8)
 class RemoveNode:
     """Remove a leaving node that has no replicas left. Its id is never reused."""
 
@@ -118,7 +99,7 @@ class RemoveNode:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 3)
 class CreateTopic:
     """Create a topic or queue, with one new Raft group per partition."""
 
@@ -130,7 +111,7 @@ class CreateTopic:
     """Nodes that are down. They get replicas only as a last resort."""
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 4)
 class DeleteTopic:
     """Delete a topic or queue and its Raft groups."""
 
@@ -140,7 +121,7 @@ class DeleteTopic:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 9)
 class ResizeTopic:
     """Increase the partition count or change the replication factor of a topic or queue."""
 
@@ -154,7 +135,7 @@ class ResizeTopic:
     """Nodes that are down. They get replicas only as a last resort."""
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 30, since=5)
 class ChangeTopic:
     """Change the settings of an existing topic or queue."""
 
@@ -164,7 +145,7 @@ class ChangeTopic:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 185, since=6)
 class ChangeTopicIf(ChangeTopic):
     """Change settings only if the id and the `attributes` are as expected (compare-and-set)."""
 
@@ -172,7 +153,7 @@ class ChangeTopicIf(ChangeTopic):
     attributes: Mapping[str, Any] = field(hash=False)
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 10)
 class Reassign:
     """Choose the nodes that should host a Raft group's replicas, with the preferred leader first."""
 
@@ -186,7 +167,7 @@ class Reassign:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 11)
 class CompleteReassignment:
     """Record that a Raft group has reached its target members, so that removed replicas may be deleted."""
 
@@ -195,7 +176,7 @@ class CompleteReassignment:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 5)
 class AllocateProducers:
     """Give a node a block of producer ids to hand out."""
 
@@ -204,7 +185,7 @@ class AllocateProducers:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 75, since=5)
 class ActivateFeatures:
     """Activate a feature level that all nodes support. Older nodes can no longer join."""
 
@@ -236,40 +217,6 @@ Command = (
     | RewindTime
 )
 
-_NUMBERS: dict[type[Command], int] = {
-    Bootstrap: 1,
-    RegisterNode: 2,
-    CreateTopic: 3,
-    DeleteTopic: 4,
-    AllocateProducers: 5,
-    AddNode: 6,
-    ChangeNode: 7,
-    RemoveNode: 8,
-    ResizeTopic: 9,
-    Reassign: 10,
-    CompleteReassignment: 11,
-    SetLiveness: 12,
-    ChangeTopic: 30,
-    ActivateFeatures: 75,
-    ChangeTopicIf: 185,
-    **NUMBERS,
-    **ACCOUNT_NUMBERS,
-    **SUBSCRIPTION_NUMBERS,
-    **KEY_NUMBERS,
-}
-_REQUIRED_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
-"""The original field count of commands that later gained optional fields."""
-_KINDS: dict[int, type[Command]] = {number: kind for kind, number in _NUMBERS.items()}
-
-
-def _field_types(kind: type) -> tuple[type, ...]:
-    """Return the type that each of a command's fields has when decoded from CBOR."""
-    declared = (get_origin(hint) or hint for hint in get_type_hints(kind).values())
-    return tuple(dict if each is Mapping else each for each in declared)
-
-
-_FIELD_TYPES = {kind: _field_types(kind) for kind in _NUMBERS}
-
 
 def feature_of(command: Command) -> int:
     """Return the feature level that a command's kind, names and topic or subscription settings require.
@@ -279,7 +226,7 @@ def feature_of(command: Command) -> int:
     names = [command.name] if isinstance(command, CreateTopic | Subscribe) else []
     if isinstance(command, CreateTopic | ChangeTopic | Subscribe):
         names.append(command.settings.get("dead_letter", ""))
-    return max([_feature_of_kind(command), _feature_of_settings(command), *map(feature_of_name, names)])
+    return max([CATALOGUE.since(command), _feature_of_settings(command), *map(feature_of_name, names)])
 
 
 def _feature_of_settings(command: Command) -> int:
@@ -287,48 +234,17 @@ def _feature_of_settings(command: Command) -> int:
         return feature_of_settings(command.kind, command.settings)
     if isinstance(command, ChangeTopic):
         return max(feature_of_settings(kind, command.settings) for kind in KINDS)
+    if isinstance(command, ResizeTopic):
+        return feature_of_partitions(command.partitions)
     if isinstance(command, Subscribe | ChangeSubscription):
         return declared_feature(SubscriptionSettings, command.settings)
     return FIRST_FEATURE
 
 
-def _feature_of_kind(command: Command) -> int:
-    if isinstance(command, ResizeTopic):
-        return feature_of_partitions(command.partitions)
-    if isinstance(command, MoveStrings | RewindTime):
-        return PARITY_FEATURE
-    if isinstance(command, ChangeSubscription | ChangeTopicIf | KeyCommand):
-        return ACCOUNTING_FEATURE
-    if type(command) in ACCOUNT_NUMBERS:
-        return AUTHENTICATION_FEATURE
-    if isinstance(command, ConfigureFanout):
-        return ACCOUNTING_FEATURE
-    if isinstance(command, ChangeTopic | ActivateFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
-        return EXTENDED_OPERATIONS_FEATURE
-    return DEFINITIONS_FEATURE if type(command) in NUMBERS else FIRST_FEATURE
-
-
 def encode_command(command: Command) -> bytes:
-    return cbor2.dumps([FORMAT, _NUMBERS[type(command)], *astuple(command)], canonical=True)
+    return CATALOGUE.encode(command)
 
 
 def decode_command(payload: Buffer) -> Command:
-    """Decode a log entry payload. Raises CommandUnknown, which omits field values because they may be secret."""
-    try:
-        parts = cbor2.loads(bytes(payload))
-    except (cbor2.CBORError, ValueError, EOFError) as error:
-        raise CommandUnknown(f"a command of {len(payload)} bytes is not CBOR: {error}") from error
-    if not isinstance(parts, list) or len(parts) < 2 or parts[0] != FORMAT:
-        raise CommandUnknown(f"{len(payload)} bytes are not a command of format {FORMAT}")
-    kind = _KINDS.get(parts[1]) if isinstance(parts[1], int) else None
-    if kind is None:
-        raise CommandUnknown(f"there is no command {parts[1]!r:.100} in format {FORMAT}")
-    values, types = parts[2:], _FIELD_TYPES[kind]
-    required = _REQUIRED_FIELDS.get(kind, len(types))
-    if not required <= len(values) <= len(types) or not all(
-        type(v) is t for v, t in zip(values, types, strict=False)
-    ):
-        raise CommandUnknown(
-            f"{kind.__name__} with fields of types {[type(value).__name__ for value in values]!r:.100}"
-        )
-    return kind(*values)
+    command: Command = CATALOGUE.decode(payload)
+    return command

@@ -6,18 +6,20 @@ They require DEFINITIONS_FEATURE, or level 6 for ConfigureFanout, and are encode
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
+from cluster.model.command_table import CATALOGUE, command
 
-@dataclass(frozen=True, slots=True)
+
+@command(CATALOGUE, 13, since=3)
 class CreateVirtualHost:
     name: str
     namespace: str
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 14, since=3)
 class DeleteVirtualHost:
     """Delete a virtual host with its exchanges, bindings and permissions. The host must have no queues."""
 
@@ -25,7 +27,7 @@ class DeleteVirtualHost:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 15, since=3)
 class DeclareExchange:
     """Create an exchange unless an equivalent one exists."""
 
@@ -41,7 +43,7 @@ class DeclareExchange:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 16, since=3)
 class DeleteExchange:
     """Delete an exchange and its bindings."""
 
@@ -52,7 +54,7 @@ class DeleteExchange:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 17, since=3)
 class Bind:
     """Bind a queue, topic or exchange to a source exchange."""
 
@@ -67,7 +69,7 @@ class Bind:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 18, since=3)
 class Unbind:
     """Remove the binding that has exactly these fields."""
 
@@ -80,7 +82,7 @@ class Unbind:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 205, since=6)
 class ConfigureFanout:
     """Set attributes of a fanout exchange, or of its binding to `queue` without a key or arguments."""
 
@@ -95,7 +97,7 @@ class ConfigureFanout:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 19, since=3)
 class PutUser:
     """Create or update a user."""
 
@@ -108,7 +110,7 @@ class PutUser:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 20, since=3)
 class DeleteUser:
     """Delete a user and the user's permissions."""
 
@@ -116,7 +118,7 @@ class DeleteUser:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 21, since=3)
 class SetPermissions:
     """Set a user's permissions in a virtual host, as patterns (see cluster/auth/patterns.py)."""
 
@@ -128,7 +130,7 @@ class SetPermissions:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 22, since=3)
 class ClearPermissions:
     """Revoke a user's access to a virtual host."""
 
@@ -137,7 +139,7 @@ class ClearPermissions:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 23, since=3)
 class ChangeClusterSettings:
     """Set cluster settings or reset them to their defaults."""
 
@@ -159,17 +161,3 @@ Definition = (
     | SetPermissions
     | ClearPermissions
 )
-NUMBERS: dict[type[Any], int] = {
-    CreateVirtualHost: 13,
-    DeleteVirtualHost: 14,
-    DeclareExchange: 15,
-    DeleteExchange: 16,
-    Bind: 17,
-    Unbind: 18,
-    PutUser: 19,
-    DeleteUser: 20,
-    SetPermissions: 21,
-    ClearPermissions: 22,
-    ChangeClusterSettings: 23,
-    ConfigureFanout: 205,
-}

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
-from typing import Any
+
+from cluster.model.command_table import CATALOGUE, command
 
 DEADLINE_MS_MAX = 2**63 - 1
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 235, since=6)
 class ChangeKeys:
     """Apply one action to each of the named keys that meets all `conditions`."""
 
@@ -36,14 +37,14 @@ class ChangeKeys:
     log_time_ms: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 236, since=6)
 class ExpireKeys:
     """Advance the log time and remove the strings that have expired. Expired topics can then be deleted."""
 
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 280, since=7)
 class MoveStrings:
     """Create the strings' own Raft group, after which those in the catalogue no longer change."""
 
@@ -54,7 +55,7 @@ class MoveStrings:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 281, since=7)
 class RewindTime:
     """Move the catalogue's log time back, after a clock error, and with it the deadlines that are near."""
 
@@ -62,7 +63,6 @@ class RewindTime:
 
 
 KeyCommand = ChangeKeys | ExpireKeys
-KEY_NUMBERS: dict[type[Any], int] = {ChangeKeys: 235, ExpireKeys: 236, MoveStrings: 280, RewindTime: 281}
 
 
 def new_deadline(kind: str, time_ms: int, current: float, now_ms: int) -> float:

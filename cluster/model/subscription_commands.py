@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
+from cluster.model.command_table import CATALOGUE, command
 
-@dataclass(frozen=True, slots=True)
+
+@command(CATALOGUE, 35, since=5)
 class Subscribe:
     """Create a shared subscription unless one with the same settings exists."""
 
@@ -17,7 +19,7 @@ class Subscribe:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 40, since=6)
 class ChangeSubscription:
     """Change the dead-letter settings of a shared subscription."""
 
@@ -27,7 +29,7 @@ class ChangeSubscription:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 36, since=5)
 class Unsubscribe:
     """Delete a shared subscription and its backlog."""
 
@@ -36,7 +38,7 @@ class Unsubscribe:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 37, since=5)
 class RegisterConsumer:
     """Add a consumer to an ephemeral subscription."""
 
@@ -46,7 +48,7 @@ class RegisterConsumer:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 38, since=5)
 class UnregisterConsumer:
     """Remove a consumer from an ephemeral subscription."""
 
@@ -59,7 +61,7 @@ class UnregisterConsumer:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(CATALOGUE, 39, since=5)
 class ExpireSubscription:
     """Delete an unused ephemeral subscription, unless a consumer has registered in the meantime."""
 
@@ -72,11 +74,3 @@ class ExpireSubscription:
 SubscriptionCommand = (
     Subscribe | ChangeSubscription | Unsubscribe | RegisterConsumer | UnregisterConsumer | ExpireSubscription
 )
-SUBSCRIPTION_NUMBERS: dict[type[Any], int] = {
-    Subscribe: 35,
-    Unsubscribe: 36,
-    RegisterConsumer: 37,
-    UnregisterConsumer: 38,
-    ExpireSubscription: 39,
-    ChangeSubscription: 40,
-}

@@ -276,7 +276,9 @@ class QueueSettings:
     )
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
     attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
-    """What a gateway records about the declaration. The broker takes RabbitMQ's queue rules from it."""
+    """What a gateway records about the declaration. The broker takes RabbitMQ's queue rules and
+    KEEPS_UNMOVED from it. New behaviour gets a setting of its own.
+    """
 
 
 Settings = TopicSettings | QueueSettings

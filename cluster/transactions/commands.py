@@ -1,24 +1,19 @@
-"""Transaction commands and their encoding in a coordinator partition's log.
+"""Transaction commands in a coordinator partition's log.
 
-A command is the byte TRANSACTION_COMMAND followed by the CBOR array [kind, *fields]. New versions may only append
-fields or kinds. A replica must stop at an unknown kind (CommandUnknown). An `epoch` field holds a serial
-(serials.py), except in the commands that come straight from a Kafka producer's requests: kinds 175 to 177 and 179.
+An `epoch` field holds a serial (serials.py), except in the commands that come straight from a Kafka producer's
+requests: numbers 175 to 177 and 179.
 """
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass
-from typing import Any
-
-import cbor2
-
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandTable, command
 
 TRANSACTION_COMMAND = 45
 """First byte, which distinguishes transaction commands from offset and group commands in the same log."""
+TRANSACTION_COMMANDS = CommandTable(first_byte=TRANSACTION_COMMAND, omits_default=True)
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 1)
 class BeginTransaction:
     """Begin a transaction and fence the previous producer with this transactional id."""
 
@@ -31,7 +26,7 @@ class BeginTransaction:
     """The user who begins it. Encoded only if set, and logins need feature level 6."""
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 2)
 class JoinTransaction:
     """Add Raft groups as participants, so that they receive the transaction's outcome."""
 
@@ -42,7 +37,7 @@ class JoinTransaction:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 3)
 class EndTransaction:
     """Commit or abort a transaction, unless its outcome is already decided."""
 
@@ -55,7 +50,7 @@ class EndTransaction:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 4)
 class FinishTransaction:
     """Record that all participants have applied the transaction's outcome."""
 
@@ -65,7 +60,7 @@ class FinishTransaction:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 5)
 class StageOffsets:
     """Stage a stream subscription's offsets, which take effect if the transaction commits."""
 
@@ -82,7 +77,7 @@ class StageOffsets:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 6)
 class SettleOffsets:
     """Apply or discard the staged offsets of a transaction that has ended."""
 
@@ -95,7 +90,7 @@ class SettleOffsets:
     """Whether Kafka offsets replace those that others staged earlier. Encoded only if set; needs level 7."""
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 175)
 class InitProducer:
     """Give a Kafka producer an epoch and fence the previous producer, without beginning a transaction."""
 
@@ -110,7 +105,7 @@ class InitProducer:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 176)
 class ExtendTransaction:
     """Add Raft groups to a Kafka producer's transaction, beginning its next one if none is ongoing."""
 
@@ -121,7 +116,7 @@ class ExtendTransaction:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 177)
 class CompleteTransaction:
     """Commit or abort a Kafka producer's latest transaction."""
 
@@ -132,7 +127,7 @@ class CompleteTransaction:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 178)
 class OpenOffsets:
     """Open a Kafka producer's transaction on a group coordinator, so that it can stage offsets there."""
 
@@ -142,7 +137,7 @@ class OpenOffsets:
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@command(TRANSACTION_COMMANDS, 179)
 class StageGroupOffsets:
     """Stage a Kafka group's offsets in the open transaction of a producer's epoch."""
 
@@ -169,39 +164,11 @@ TableCommand = (
 """Commands for the coordinator that owns the transactional id."""
 TransactionCommand = TableCommand | StageOffsets | SettleOffsets | OpenOffsets | StageGroupOffsets
 
-_KINDS: dict[int, tuple[type[TransactionCommand], tuple[type, ...]]] = {
-    1: (BeginTransaction, (str, int, int, int)),
-    2: (JoinTransaction, (str, int, int, list, int)),
-    3: (EndTransaction, (str, int, int, bool, str, int)),
-    4: (FinishTransaction, (str, int, int, int)),
-    5: (StageOffsets, (int, int, int, bytes, str, int, int)),
-    6: (SettleOffsets, (int, int, bool, int, int)),
-    175: (InitProducer, (str, int, int, int, int, str, int)),
-    176: (ExtendTransaction, (str, int, int, list, int)),
-    177: (CompleteTransaction, (str, int, int, bool, int)),
-    178: (OpenOffsets, (int, int, int, int)),
-    179: (StageGroupOffsets, (int, int, str, list, int, str, int)),
-}
-_NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
-
 
 def encode_transaction_command(command: TransactionCommand) -> bytes:
-    fields = [_NUMBERS[type(command)], *astuple(command)]
-    if isinstance(command, BeginTransaction | SettleOffsets) and fields[-1] in ("", False):
-        fields.pop()
-    return bytes((TRANSACTION_COMMAND,)) + cbor2.dumps(fields, canonical=True)
+    return TRANSACTION_COMMANDS.encode(command)
 
 
 def decode_transaction_command(payload: bytes) -> TransactionCommand:
-    """Decode a log entry payload. Raises CommandUnknown."""
-    try:
-        number, *values = cbor2.loads(payload[1:])
-        kind, types = _KINDS[number]
-    except (cbor2.CBORError, ValueError, TypeError, KeyError, EOFError) as error:
-        raise CommandUnknown(f"invalid transaction command: {payload!r:.100}") from error
-    if kind in (BeginTransaction, SettleOffsets) and len(values) > len(types):
-        types = (*types, str if kind is BeginTransaction else bool)
-    if payload[0] != TRANSACTION_COMMAND or tuple(map(type, values)) != types:
-        raise CommandUnknown(f"{kind.__name__} with fields {values!r:.100}")
-    fields: list[Any] = [tuple(value) if isinstance(value, list) else value for value in values]
-    return kind(*fields)
+    command: TransactionCommand = TRANSACTION_COMMANDS.decode(payload)
+    return command

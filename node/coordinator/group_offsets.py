@@ -13,7 +13,7 @@ import msgspec
 from cluster.consumer_groups.assignor import TopicPartition
 from cluster.consumer_groups.classic import ClassicGroups
 from cluster.consumer_groups.membership import GroupMembership
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandUnknown
 from node.coordinator.offsets import NO_ANNOTATION, CommitOffsets, OffsetStore, decode_command, encode_command
 from node.coordinator.pending_offsets import CoordinatedTransactions
 from plait.wire.errors import InUse, NotFound

@@ -28,7 +28,7 @@ from typing import Any
 import cbor2
 
 from cluster.consumer_groups.limits import LIMITS
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandUnknown
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration

@@ -26,9 +26,9 @@ FEATURES = features.FEATURES
 def field_orders() -> dict[str, list[str]]:
     """Return the fields of everything that is stored or sent by position, keyed by its tag."""
     tables = {
-        "catalogue command": commands._KINDS,
-        "group command": {tag: row[0] for tag, row in group_commands._KINDS.items()},
-        "transaction command": {tag: row[0] for tag, row in transaction_commands._KINDS.items()},
+        "catalogue command": commands.CATALOGUE.kinds,
+        "group command": group_commands.GROUP_COMMANDS.kinds,
+        "transaction command": transaction_commands.TRANSACTION_COMMANDS.kinds,
         "rpc": RPC_TYPES,
         "raft message": dict(enumerate(codec.KINDS, 1)),
         "client request": {tag: layout.kind for tag, layout in REQUESTS.items()},

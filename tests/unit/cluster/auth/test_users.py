@@ -6,7 +6,8 @@ import cbor2
 import pytest
 
 from cluster.auth.users import PATTERN_CHARACTERS_MAX, TAGS_MAX, Permissions, User, check_pattern
-from cluster.model.commands import CommandUnknown, decode_command, encode_command
+from cluster.model.command_table import CommandUnknown
+from cluster.model.commands import decode_command, encode_command
 from cluster.model.definition_commands import (
     ClearPermissions,
     CreateVirtualHost,

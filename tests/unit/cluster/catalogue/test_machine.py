@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from cluster.catalogue import machine as c
 from cluster.catalogue.topics import Topic
+from cluster.model.command_table import CommandUnknown
 from cluster.model.commands import (
     AllocateProducers,
     Bootstrap,
-    CommandUnknown,
     CreateTopic,
     DeleteTopic,
     RegisterNode,

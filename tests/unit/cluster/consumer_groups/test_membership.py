@@ -26,7 +26,7 @@ from cluster.consumer_groups.commands import (
 )
 from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import Group, GroupMembership, MemberAssignment
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandUnknown
 from plait.wire.errors import LimitReached, StaleGeneration
 from replication.machine.interface import run_steps
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.consumer_groups.limits import LIMITS
-from cluster.model.commands import CommandUnknown
+from cluster.model.command_table import CommandUnknown
 from cluster.transactions import table as transactions
 from cluster.transactions.commands import (
     BeginTransaction,

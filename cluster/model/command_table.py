@@ -1,0 +1,113 @@
+"""Declares the commands of a replicated state machine, and encodes them as the CBOR array [number, *fields].
+
+New versions may only append fields or numbers. A replica must stop at a command that it does not know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import MISSING, astuple, dataclass, field, fields
+from typing import Any, NamedTuple, TypeVar, dataclass_transform, get_origin, get_type_hints
+
+import cbor2
+import msgspec
+
+from cluster.model.features import FIRST_FEATURE
+from replication.machine.interface import NewerVersion
+from replication.runtime.environment import Buffer
+
+T = TypeVar("T")
+
+
+class CommandUnknown(NewerVersion):
+    """A committed command that this version cannot read."""
+
+
+class _Declaration(NamedTuple):
+    number: int
+    since: int
+    hints: list[Any]
+    types: list[type]
+    """What CBOR decodes each field to."""
+    required: int
+    """The fields after these have defaults, and older commands lack them."""
+
+
+class CommandTable:
+    def __init__(
+        self, *, first_byte: int | None = None, version: int | None = None, omits_default: bool = False
+    ) -> None:
+        """`first_byte` tells a table's commands from others in the same log, and `version` begins the array.
+
+        With `omits_default`, a last field that has its default is left out, so that older nodes can decode it.
+        """
+        self._prefix = b"" if first_byte is None else bytes((first_byte,))
+        self._head = [] if version is None else [version]
+        self._omits_default = omits_default
+        self._declarations: dict[type, _Declaration] = {}
+        self.kinds: dict[int, type] = {}
+
+    def add(self, kind: Any, number: int, since: int) -> None:
+        assert number not in self.kinds, f"command number {number} is taken"
+        hints = list(get_type_hints(kind).values())
+        origins = (get_origin(hint) or hint for hint in hints)
+        types = [dict if each is Mapping else list if each is tuple else each for each in origins]
+        required = sum(each.default is MISSING and each.default_factory is MISSING for each in fields(kind))
+        self.kinds[number], self._declarations[kind] = kind, _Declaration(number, since, hints, types, required)
+
+    def since(self, command: object) -> int:
+        return self._declarations[type(command)].since
+
+    def encode(self, command: Any) -> bytes:
+        values = astuple(command)
+        if self._omits_default and values[-1] == fields(command)[-1].default:
+            values = values[:-1]
+        number = self._declarations[type(command)].number
+        return self._prefix + cbor2.dumps([*self._head, number, *values], canonical=True)
+
+    def decode(self, payload: Buffer) -> Any:
+        """Raises CommandUnknown, which omits field values because they may be secret."""
+        at = len(self._head)
+        try:
+            parts = cbor2.loads(bytes(payload[len(self._prefix) :]))
+        except (cbor2.CBORError, ValueError, EOFError) as error:
+            raise CommandUnknown(f"a command of {len(payload)} bytes is not CBOR: {error}") from error
+        is_ours = (
+            payload[: len(self._prefix)] == self._prefix and isinstance(parts, list) and parts[:at] == self._head
+        )
+        if not is_ours or len(parts) <= at:
+            raise CommandUnknown(f"{len(payload)} bytes are not a command of a known format")
+        number, *values = parts[at:]
+        kind = self.kinds.get(number) if isinstance(number, int) else None
+        if kind is None:
+            raise CommandUnknown(f"there is no command {number!r:.100}")
+        _, _, hints, types, required = self._declarations[kind]
+        found = [type(value) for value in values]
+        if len(values) < required or found != types[: len(values)]:
+            raise CommandUnknown(
+                f"{kind.__name__} with fields of types {[each.__name__ for each in found]!r:.100}"
+            )
+        try:
+            return kind(*map(_convert, values, hints))
+        except msgspec.ValidationError as error:
+            raise CommandUnknown(f"invalid {kind.__name__}: {error}") from error
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+def command(table: CommandTable, number: int, since: int = FIRST_FEATURE) -> Callable[[type[T]], type[T]]:
+    """Make a class a frozen dataclass, and a command of `table` that needs the feature level `since`."""
+
+    def register(declared: type[T]) -> type[T]:
+        kind = dataclass(frozen=True, slots=True)(declared)
+        table.add(kind, number, since)
+        return kind
+
+    return register
+
+
+def _convert(value: Any, hint: Any) -> Any:
+    return msgspec.convert(value, hint) if type(value) is list and get_origin(hint) is tuple else value
+
+
+CATALOGUE = CommandTable(version=1)
+"""The catalogue's commands, which the modules of this package declare."""
