@@ -113,6 +113,7 @@ class PartitionState:
                 results.append(apply_command(self, first_id + position, log_time_ms, command))
                 self._after_command(log_time_ms)
             self.discards.collect(self.shared, replicated=counts_discards(entry.payload))
+            self._check_counts()
             return results
         raise NewerVersion(f"this version does not know log entries of kind {entry.kind}; upgrade this node")
 
@@ -315,9 +316,8 @@ class PartitionState:
         log_time_ms = self._advance_time(envelope.log_time_ms)
         batch = batch_of(entry.payload)
         header = read_header(batch)
-        assert header.base_offset == entry.base_offset == self.next_offset, (
-            "the batch does not start at the next offset"
-        )
+        if not header.base_offset == entry.base_offset == self.next_offset:
+            raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
         keeps_senders = envelope.flags & KEEPS_SENDERS != 0
         if header.producer_id >= 0:
             self.producers.record(
@@ -356,6 +356,14 @@ class PartitionState:
                 else:
                     shared.skip(attrs.first, attrs.last)
         self._trim_settled()
+
+    def _check_counts(self) -> None:
+        """Stop this replica before it serves from a state that a bug has corrupted."""
+        if self.start_offset > self.next_offset or self.outbox.records < 0:
+            raise AssertionError("the number of retained records or of pending dead letters is negative")
+        for name, shared in self.shared.items():
+            if min(shared.window.counts) < 0:
+                raise AssertionError(f"subscription {name!r} has a negative count: {shared.window.counts}")
 
     def _after_command(self, log_time_ms: int) -> None:
         """Move a command's new dead letters to their outboxes, and advance a queue's start offset."""

@@ -572,7 +572,10 @@ class Group(Actor):
     def _apply(self, entries: Sequence[Entry], until_ns: int = _NEVER_NS) -> Sequence[Entry]:
         """Apply entries until the deadline, but at least one, and return the rest."""
         assert self.core is not None, "the group is not open"
-        assert entries[0].index == self.applied_index + 1, "entries are applied in order, each once"
+        if entries[0].index != self.applied_index + 1:
+            raise AssertionError(
+                f"entries are applied in order, each once, not {entries[0].index} after {self.applied_index}"
+            )
         reached = entries[0]
 
         def until_deadline() -> Iterator[Entry]:

@@ -368,7 +368,10 @@ class RaftCore:
 
     def applied(self, now_ns: int, index: int) -> None:
         """Record that the state machine has applied all entries up to `index`."""
-        assert index <= self.commit, "only committed entries may be applied"
+        if index > self.commit:
+            raise AssertionError(
+                f"only committed entries may be applied, not {index} with {self.commit} committed"
+            )
         self.now_ns = now_ns
         self.applied_index = max(self.applied_index, index)
         if self.observer is not None:
@@ -541,7 +544,10 @@ class RaftCore:
         self.asleep = False
 
     def commit_to(self, index: int) -> None:
-        assert self.commit <= index <= self.log.last_index, "the commit index must advance within the log"
+        if not self.commit <= index <= self.log.last_index:
+            raise AssertionError(
+                f"the commit index must advance within the log, not from {self.commit} to {index}"
+            )
         self.commit = index
         while len(self.memberships) > 1 and self.memberships[1][0] <= index:
             del self.memberships[0]
