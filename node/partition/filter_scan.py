@@ -65,7 +65,7 @@ class FilterScanner:
         self._active = active
         if not self._running and self._has_work():
             self._running = True
-            self._tasks.spawn(f"{self._name}/sift", self._run)
+            self._tasks.spawn(f"{self._name}/filter", self._run)
 
     def _has_work(self) -> bool:
         shared = self._subscribed.shared

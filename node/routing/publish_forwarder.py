@@ -163,7 +163,7 @@ class PublishQueue(Actor):
     """Sends this node's publishes to one partition in order, and resends them after a leader change."""
 
     def __init__(self, forwarder: PublishForwarder, group: int, name: str) -> None:
-        super().__init__(forwarder.host, f"lane/{name}")
+        super().__init__(forwarder.host, f"forward/{name}")
         self._forwarder = forwarder
         self._group = group
         self._partition_name = name

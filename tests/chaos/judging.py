@@ -103,7 +103,7 @@ class Judge:
             self._told = f"{backlog}, {len(left)} left, of them {left[:3]}"
             await trio.sleep(POLL_S)
         self._begin("delivery options are not honoured:")
-        await world.wishes.see(client, self._tell)
+        await world.delivery_options.see(client, self._tell)
         self._begin("the topic cannot be read")
         content: dict[int, list[tuple[int, bytes]]] = {partition: [] for partition in range(topic.partitions)}
         async for message in topic.read(to_end=True):
@@ -135,8 +135,8 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
         async with plait.connect(list(addresses), name="judge") as client:
             await client.delete(world.topic.name)
             await client.delete(world.queue.name)
-            await client.delete(world.wishes.name)
-            await client.delete(world.wishes.dead_name)
+            await client.delete(world.delivery_options.name)
+            await client.delete(world.delivery_options.dead_name)
             await client.delete(world.kafka.name)
             for name in (*world.amqp.names, *world.sqs.names, world.redis.name):
                 await client.delete(name)

@@ -127,8 +127,8 @@ class Round:
         self.events = events
         self.topic = Book(f"events-{number}", events.break_promise)
         self.queue = Book(f"jobs-{number}", events.break_promise)
-        self.wishes = DeliveryLedger(f"wishes-{number}", events.break_promise)
-        self.wishes.expired_dead_letters = number % 2 == 0
+        self.delivery_options = DeliveryLedger(f"options-{number}", events.break_promise)
+        self.delivery_options.expired_dead_letters = number % 2 == 0
         self.amqp = AmqpLoad(f"amqp-{number}", events)
         self.sqs = SqsLoad(f"sqs-{number}", events)
         self.kafka = KafkaLoad(f"kafka-{number}", events)
@@ -199,8 +199,8 @@ class ClientMachine:
         workers = [Consumer(self, client) for _ in range(WORKERS)]
         for number, worker in enumerate(workers):
             worker.who += f".more.{number}"
-        wishers = [kind(self, client) for kind in share_of(self, DELIVERY_PROGRAMS)]
-        return [*programs, *workers, *wishers, Plain(self, client)]
+        with_options = [kind(self, client) for kind in share_of(self, DELIVERY_PROGRAMS)]
+        return [*programs, *workers, *with_options, Plain(self, client)]
 
     async def _probers(self, client: Client) -> list[Program]:
         program = Program(self, client)

@@ -26,7 +26,7 @@ class Claimer(OptionsConsumer):
 
     async def run(self) -> None:
         """Claims what takers have held for a while, and has dead letters taken away."""
-        queue, book = await options_queue(self, self.client), self.world.wishes
+        queue, book = await options_queue(self, self.client), self.world.delivery_options
         assert book is not None, "this workload needs a ledger"
         while not self.world.healed.is_set():
             await self.think()
@@ -64,7 +64,7 @@ class Redriver(Program):
 
     async def run(self) -> None:
         """Until the faults are over."""
-        book = self.world.wishes
+        book = self.world.delivery_options
         assert book is not None, "this workload needs a ledger"
         dead = await self.insist(lambda: self.client.queue(book.dead_name))
         await self.insist(lambda: self.client.queue(book.revived_name))
@@ -84,6 +84,10 @@ class Redriver(Program):
 def rescuers_of(machine: Machine, client: Client) -> list[Program]:
     """What runs on a machine besides; drawn apart, so that other runs stay what they were."""
     seed = machine.world.plan.seed
-    if machine.world.wishes is None or machine.number != 1 or Random(f"{seed} rescuers 40").random() >= SHARE:
+    if (
+        machine.world.delivery_options is None
+        or machine.number != 1
+        or Random(f"{seed} rescuers 40").random() >= SHARE
+    ):
         return []
     return [Claimer(machine, client)]

@@ -19,7 +19,7 @@ from plait.wire.errors import LeaseLost, PlaitError
 from tests.history.ledger import ACKNOWLEDGED, Book
 from tests.history.programs import LOOK_S, Mix, Program, as_it_is
 
-NAME = "wishes"
+NAME = "options"
 DELIVERIES_MAX = 4
 BAD_EVERY = 5
 """One of so many messages of a client nobody can take."""
@@ -170,12 +170,12 @@ class DeliveryLedger(Book):
 class OptionsPublisher(Program):
     """Publishes messages with delivery options."""
 
-    name = "wisher"
+    name = "options-publisher"
     publishes = True
 
     async def run(self) -> None:
         """Until the faults are over."""
-        queue, book = await options_queue(self, self.client), self.world.wishes
+        queue, book = await options_queue(self, self.client), self.world.delivery_options
         assert book is not None, "this workload needs a ledger"
         while not self.world.healed.is_set():
             await self.think()
@@ -226,7 +226,7 @@ class BatchOptionsPublisher(OptionsPublisher):
             return
         for value in values:
             book.stored(value)
-        self.world.events.reached("batch of wishes stored")
+        self.world.events.reached("batch with delivery options stored")
         await self.think()
 
 
@@ -251,7 +251,7 @@ class OptionsConsumer(Program):
                 await self.think()
 
     async def _take(self, message: Leased) -> None:
-        book, place = self.world.wishes, (message.partition, message.offset)
+        book, place = self.world.delivery_options, (message.partition, message.offset)
         assert book is not None, "this workload needs a ledger"
         book.seen(message.value, place)
         book.handed(place, message.deliveries, self.who)
@@ -276,7 +276,7 @@ class OptionsConsumer(Program):
             self.reached(error)
 
     async def _acknowledge(self, message: Leased) -> None:
-        book, place = self.world.wishes, (message.partition, message.offset)
+        book, place = self.world.delivery_options, (message.partition, message.offset)
         assert book is not None, "this workload needs a ledger"
         book.acknowledging(place)
         try:
@@ -306,7 +306,7 @@ def _is_bad(value: bytes) -> bool:
 
 async def options_queue(program: Program, client: Client) -> Queue:
     """The queue, and that for its dead letters, made if they are not there."""
-    book = program.world.wishes
+    book = program.world.delivery_options
     assert book is not None, "this workload needs a ledger"
     settings = book.settings(program.world.plan.shape.lease_ms)
     await program.insist(lambda: as_it_is(client.queue, book.dead_name, {}))

@@ -81,7 +81,7 @@ class World(Protocol):
     """Of the topic of its name."""
     queue: Book
     """Of the queue of its name."""
-    wishes: DeliveryLedger | None
+    delivery_options: DeliveryLedger | None
     """Of the queue with messages that ask for something, if there is one."""
     processed: dict[int, int]
     """By partition, the offset behind the last one that the subscription was given."""

@@ -75,17 +75,17 @@ class SimTasks:
         self._random = random
         self._disk = disk
         self.turn = Turn()
-        self._lanes: dict[str, trio.Lock] = {}
+        self._thread_queues: dict[str, trio.Lock] = {}
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         """See environment.Tasks."""
         self._context.copy().run(partial(self._nursery.start_soon, run, *args, name=name))
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         """See environment.Tasks. Raises CrashHere instead of returning into a process that is dead."""
-        lock = self._lanes.get(lane)
+        lock = self._thread_queues.get(thread_queue)
         if lock is None:
-            lock = self._lanes[lane] = trio.Lock()
+            lock = self._thread_queues[thread_queue] = trio.Lock()
         try:
             lock.acquire_nowait()
         except trio.WouldBlock:

@@ -195,9 +195,17 @@ DEPTH_SHARE = 0.25
 """Of brokers and fleets, those with transactions, and those with a compacted topic."""
 SERVING_SHARE = 0.2
 """Of brokers, those that are asked to serve by rules."""
-WORKLOADS = ("wishes", "leases", "transactions", "redrives", "serving", "compaction", "wishes")
+WORKLOADS = ("delivery options", "leases", "transactions", "redrives", "serving", "compaction", "delivery options")
 """With which the seeds of the layer of queues take turns; messages that ask for something have the most rules."""
-GATEWAY_WORKLOADS = ("fanout", "lanes", "length limits", "visibility", "strings", "kafka groups", "redis groups")
+GATEWAY_WORKLOADS = (
+    "fanout",
+    "ordered batches",
+    "length limits",
+    "visibility",
+    "strings",
+    "kafka groups",
+    "redis groups",
+)
 OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
 _RARE = {"power cut everywhere": 0.4, "old disk": 0.4, "empty disk": 0.5, "rot": 0.7}
 """Weights of what should not be in every plan at full strength."""

@@ -126,7 +126,7 @@ ONLY_EVERYDAY = ("read answered", "position committed", "topic made and deleted"
 """States of programs that no workload of the layer of queues has."""
 QUEUE_STATES = (
     *(state for state in BROKER_STATES if state not in ONLY_EVERYDAY),
-    "batch of wishes stored",
+    "batch with delivery options stored",
     "message claimed",
     "messages purged",
     "redrive stopped",

@@ -11,7 +11,7 @@ from replication.raft.core import RaftCore
 from replication.raft.messages import Message, VoteRequest, VoteResponse
 from replication.raft.settings import RaftSettings
 from replication.runtime.environment import NS_PER_MS
-from tests.sim.raft import words
+from tests.sim.raft import formatting
 from tests.sim.raft.replica import Replica
 from tests.sim.raft.scripted import ALL_ENTRIES, Scripted, Which
 
@@ -92,13 +92,13 @@ class Player:
     def quietly(self, what: Callable[[], object]) -> None:
         """Only what has become of everybody is told."""
         cluster = self.cluster
-        before = {each.id: words.of_replica(each) for each in cluster.replicas.values()}
+        before = {each.id: formatting.of_replica(each) for each in cluster.replicas.values()}
         cluster.quiet += 1
         what()
         cluster.settle()
         cluster.quiet -= 1
         for replica in cluster.replicas.values():
-            now = words.of_replica(replica)
+            now = formatting.of_replica(replica)
             if before.get(replica.id) != now:
                 cluster.tell(now)
 
@@ -184,7 +184,7 @@ def restart(player: Player, number: str, *flags: str) -> None:
         crash(player, number)
     replica.damaged = "damaged" in flags
     player.cluster.start(replica)
-    player.cluster.tell(words.of_replica(replica))
+    player.cluster.tell(formatting.of_replica(replica))
 
 
 @command
@@ -247,7 +247,7 @@ def deliver(player: Player, *args: str) -> None:
     """Messages that fly now come, in their order."""
     copies = args[-1] == "copy"
     for message in _some(player, args[: len(args) - copies]):
-        player.cluster.lines.append(words.of_message(message))
+        player.cluster.lines.append(formatting.of_message(message))
         player.cluster.come(message, stays=copies)
 
 
@@ -282,7 +282,7 @@ def release(player: Player) -> None:
 def messages(player: Player, *args: str) -> None:
     """What flies."""
     for message in player.cluster.matching(_which(args or ("*>*",))):
-        player.cluster.tell(words.of_message(message))
+        player.cluster.tell(formatting.of_message(message))
 
 
 @command
@@ -402,7 +402,9 @@ def install(player: Player, number: str, how: str = "") -> None:
 def compact(player: Player, number: str) -> None:
     """It makes a snapshot of what it applied, and forgets the log before that."""
     done = player.cluster.compact(player.replica(number))
-    player.cluster.tell(f"{number} has {words.of_log(player.replica(number))}" if done else f"{number} cannot")
+    player.cluster.tell(
+        f"{number} has {formatting.of_log(player.replica(number))}" if done else f"{number} cannot"
+    )
     player.cluster.look(player.replica(number))
 
 
@@ -431,10 +433,10 @@ def candidate(player: Player, *numbers: str) -> None:
                 cluster.come(message)
     cluster.quiet -= 1
     for one in ones:
-        cluster.tell(words.of_office(one, player.core(str(one))))
+        cluster.tell(formatting.of_role(one, player.core(str(one))))
     for message in cluster.flying:
         if id(message) not in before:
-            cluster.tell(words.of_message(message))
+            cluster.tell(formatting.of_message(message))
 
 
 @command
@@ -555,14 +557,14 @@ def fence(player: Player, number: str, *why: str) -> None:
 def status(player: Player, *numbers: str) -> None:
     """What they are."""
     for replica in player.named(numbers):
-        player.cluster.tell(words.of_replica(replica))
+        player.cluster.tell(formatting.of_replica(replica))
 
 
 @command
 def log(player: Player, *numbers: str) -> None:
     """What is in their logs."""
     for replica in player.named(numbers):
-        player.cluster.tell(f"{replica.id} has {words.of_log(replica)}")
+        player.cluster.tell(f"{replica.id} has {formatting.of_log(replica)}")
 
 
 @command
@@ -571,7 +573,8 @@ def disk(player: Player, *numbers: str) -> None:
     for replica in player.named(numbers):
         durable = replica.log.durable
         player.cluster.tell(
-            f"{replica.id} has on disk {words.of_vote(durable.vote)}; {words.of_log(replica, durable=True)}"
+            f"{replica.id} has on disk {formatting.of_vote(durable.vote)}; "
+            f"{formatting.of_log(replica, durable=True)}"
         )
 
 
@@ -580,7 +583,7 @@ def members(player: Player, *numbers: str) -> None:
     """Who belongs to the group, as they see it."""
     for replica in player.named(numbers):
         if replica.core is not None:
-            player.cluster.tell(f"{replica.id}: {words.of_members(replica.core.membership)}")
+            player.cluster.tell(f"{replica.id}: {formatting.of_members(replica.core.membership)}")
 
 
 @command

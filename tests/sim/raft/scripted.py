@@ -16,7 +16,7 @@ from replication.raft.messages import Message, SnapshotOffer
 from replication.raft.output import RoleState
 from replication.raft.settings import RaftSettings
 from replication.runtime.environment import NS_PER_MS
-from tests.sim.raft import words
+from tests.sim.raft import formatting
 from tests.sim.raft.cluster import LOAD_BYTES, Cluster
 from tests.sim.raft.replica import Replica
 from tests.sim.reference.record import Recorder
@@ -49,7 +49,7 @@ class Told:
     def __init__(self, replica: Replica) -> None:
         core = replica.core
         assert core is not None
-        self.office = words.of_office(replica.id, core)
+        self.office = formatting.of_role(replica.id, core)
         self.vote = (core.term, core.vote)
         self.entries = list(replica.log.seen.entries)
         self.snapshot = replica.log.snapshot_index
@@ -107,7 +107,7 @@ class Scripted(Cluster):
         if now.vote != told.vote and core.vote not in (0, name):
             self.tell(f"{name} votes {core.vote} in term {core.term}")
         if now.snapshot != told.snapshot:
-            self.tell(f"{name} begins at {now.snapshot}, log {words.of_log(replica)}")
+            self.tell(f"{name} begins at {now.snapshot}, log {formatting.of_log(replica)}")
         else:
             self._tell_log(name, told.entries, now.entries)
         if now.commit != told.commit:
@@ -124,9 +124,9 @@ class Scripted(Cluster):
                 break
             same += 1
         if same < len(before):
-            self.tell(f"{name} cuts off {words.of_entries(before[same:])}")
+            self.tell(f"{name} cuts off {formatting.of_entries(before[same:])}")
         if same < len(after):
-            self.tell(f"{name} writes {words.of_entries(after[same:])}")
+            self.tell(f"{name} writes {formatting.of_entries(after[same:])}")
 
     # ---- Cluster
 
@@ -137,9 +137,9 @@ class Scripted(Cluster):
     def send(self, replica: Replica, message: Message) -> None:
         """See Cluster."""
         if (message.source, message.target) in self.cut:
-            self.tell(f"{words.of_message(message)} (cut off)")
+            self.tell(f"{formatting.of_message(message)} (cut off)")
             return
-        self.tell(words.of_message(message))
+        self.tell(formatting.of_message(message))
         self.flying.append(message)
         if any(message in which for which in self.holding):
             self.late.append(message)
@@ -168,7 +168,7 @@ class Scripted(Cluster):
         """See Cluster."""
         if standing.reason:
             assert replica.core is not None
-            self.tell(words.of_office(replica.id, replica.core), always=True)
+            self.tell(formatting.of_role(replica.id, replica.core), always=True)
 
     def read_done(self, replica: Replica, ticket: int, index: int) -> None:
         """See Cluster."""

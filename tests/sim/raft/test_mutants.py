@@ -24,7 +24,7 @@ from tests.sim.raft.run import Run
 from tests.unit.node.dispatch import test_soft_lease_mutants
 from tests.unit.node.state import test_transactions_mutants
 
-SAMPLE = {"log written and not synced", "a delivery counts twice", "delayed messages come at once"}
+SAMPLE = {"log written and not synced", "a delivery counts twice", "delay ignored"}
 """Mutants of whole nodes that scripts/test runs. It also runs all Raft core mutants and directed tests."""
 QUICK = [
     mutant

@@ -96,20 +96,22 @@ def test_offloaded_work_runs_in_fifo_order_per_thread_queue() -> None:
         async with trio.open_nursery() as nursery:
             tasks = sim_environment(nursery, random.getrandbits(32), SimDisk(random)).environment.tasks
 
-            async def ask(lane: str, number: int) -> None:
-                await tasks.offload(lane, lambda: order.append(f"{lane}{number}"))
+            async def ask(thread_queue: str, number: int) -> None:
+                await tasks.offload(thread_queue, lambda: order.append(f"{thread_queue}{number}"))
 
             for number in range(5):
-                for lane in "ab":
-                    tasks.spawn(lane, ask, lane, number)
+                for thread_queue in "ab":
+                    tasks.spawn(thread_queue, ask, thread_queue, number)
                 await trio.testing.wait_all_tasks_blocked()
         return order
 
     runs = [run_sim(seed, world) for seed in range(20)]
     for order in runs:
-        for lane in "ab":
-            assert [done for done in order if done[0] == lane] == [f"{lane}{number}" for number in range(5)]
-    assert len({tuple(order) for order in runs}) > 1, "lanes overtake each other"
+        for thread_queue in "ab":
+            assert [done for done in order if done[0] == thread_queue] == [
+                f"{thread_queue}{number}" for number in range(5)
+            ]
+    assert len({tuple(order) for order in runs}) > 1, "thread queues overtake each other"
 
 
 def test_offload_takes_as_long_as_the_disk_does_and_is_not_abandoned() -> None:
@@ -132,10 +134,10 @@ def test_dead_process_gets_no_results() -> None:
         heard: list[str] = []
         disk = SimDisk(random, faults=PlannedFaults([Fault(1, FaultKind.CRASH_AFTER)]))
 
-        async def use(nursery: trio.Nursery, lane: str) -> None:
+        async def use(nursery: trio.Nursery, thread_queue: str) -> None:
             tasks = sim_environment(nursery, 1, disk).environment.tasks
-            await tasks.offload(lane, lambda: disk.make_folder(lane))
-            heard.append(lane)
+            await tasks.offload(thread_queue, lambda: disk.make_folder(thread_queue))
+            heard.append(thread_queue)
 
         with pytest.RaisesGroup(CrashHere, CrashHere):
             async with trio.open_nursery() as nursery:

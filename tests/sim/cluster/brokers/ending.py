@@ -128,9 +128,9 @@ class Ending:
         """Whatever the run has besides the plain topic and queue."""
         world = self._world
         await self._until(lambda: not world.publishing)
-        if world.wishes is not None:
-            self._stage = "wishes are not granted"
-            await world.wishes.see(client, self._tell)
+        if world.delivery_options is not None:
+            self._stage = "delivery options are not honoured"
+            await world.delivery_options.see(client, self._tell)
         if world.deals is not None:
             self._stage = "transactions do not end"
             await see_deals(client, world.deals, self._tell)

@@ -137,7 +137,7 @@ class ClientMachine:
         async with trio.open_nursery() as nursery:
             for program in (
                 *programs_of(self, client, self.world.workload.plain),
-                *(kind(self, client) for kind in share_of(self, self.world.workload.wishes)),
+                *(kind(self, client) for kind in share_of(self, self.world.workload.delivery_options)),
                 *rescuers_of(self, client),
                 *dealers_of(self, client, self.world.deals),
                 *servants_of(self, client, self.world.served),

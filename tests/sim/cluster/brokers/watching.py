@@ -136,9 +136,9 @@ def _apply(
     for entry in entries:
         if checker.applied_entry(entry) and isinstance(replica, Partition):
             check_time(life, replica.name, entry)
-            if entry.kind == KIND_BATCH and life.world.wishes is not None and replica.topic.name == NAME:
+            if entry.kind == KIND_BATCH and life.world.delivery_options is not None and replica.topic.name == NAME:
                 life.world.delivery_checker.stored(replica.name, entry)
-                _tell_content(life.world.wishes, replica.number, entry)
+                _tell_content(life.world.delivery_options, replica.number, entry)
             if life.world.prices is not None and replica.topic.name == PRICES:
                 _tell_prices(life.world.prices, replica.number, entry)
             if entry.kind == KIND_COMMANDS and life.world.deals is not None:

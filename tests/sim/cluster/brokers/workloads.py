@@ -36,7 +36,7 @@ class Workload:
     """Programs of the plain topic and queue; none: these are not there."""
     subscriptions: tuple[str, ...] = ()
     """Those that they read the topic by."""
-    wishes: Mix = ()
+    delivery_options: Mix = ()
     """Programs of the queue with messages that ask for something; none: it is not there."""
     soft: bool = False
     """The plain queue has soft leases."""
@@ -52,11 +52,16 @@ def workload_of(plan: Plan) -> Workload:
     """The same for the same plan."""
     seed = plan.seed
     match plan.shape.workload:
-        case "wishes":
-            return Workload(wishes=((OptionsConsumer, OptionsPublisher), (OptionsConsumer, BatchOptionsPublisher)))
+        case "delivery options":
+            return Workload(
+                delivery_options=((OptionsConsumer, OptionsPublisher), (OptionsConsumer, BatchOptionsPublisher))
+            )
         case "redrives":
             return Workload(
-                wishes=((OptionsConsumer, OptionsPublisher), (OptionsConsumer, OptionsPublisher, Redriver))
+                delivery_options=(
+                    (OptionsConsumer, OptionsPublisher),
+                    (OptionsConsumer, OptionsPublisher, Redriver),
+                )
             )
         case "leases":
             return Workload(((Publisher, Consumer), (Streamer, Consumer)), soft=seed % 3 == 0, audit=True)
@@ -64,11 +69,11 @@ def workload_of(plan: Plan) -> Workload:
             return Workload(((Consumer,), (Publisher,)))
         case "transactions" | "compaction":
             return Workload()
-    has_options = Random(f"{seed} wishes").random() < OPTIONS_SHARE
+    has_options = Random(f"{seed} wishes").random() < OPTIONS_SHARE  # stored plans depend on this text
     return Workload(
         EVERYDAY,
         (SUBSCRIPTION, GROUP),
-        wishes=DELIVERY_PROGRAMS if has_options else (),
+        delivery_options=DELIVERY_PROGRAMS if has_options else (),
         soft=seed % SOFT_EVERY == SOFT_EVERY - 3,
         audit=seed % AUDIT_EVERY == 1,
     )

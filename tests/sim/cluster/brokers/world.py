@@ -55,11 +55,13 @@ class BrokerWorld(Cluster):
         )
         self.leases = LeaseChecker(self.events.break_promise)
         self.delivery_checker = DeliveryChecker(self.events.break_promise, self.events.reached, self.leases)
-        self.wishes = DeliveryLedger(NAME, self.events.break_promise) if self.workload.wishes else None
+        self.delivery_options = (
+            DeliveryLedger(NAME, self.events.break_promise) if self.workload.delivery_options else None
+        )
         """Of the queue with messages that ask for something; None: there is none in this run."""
-        if self.wishes is not None:
-            self.wishes.expired_dead_letters = Random(f"{plan.seed} letters").random() < 0.5
-            self.wishes.expired = partial(self.delivery_checker.expired, f"{NAME}/0")
+        if self.delivery_options is not None:
+            self.delivery_options.expired_dead_letters = Random(f"{plan.seed} letters").random() < 0.5
+            self.delivery_options.expired = partial(self.delivery_checker.expired, f"{NAME}/0")
         self.audit = Book("events", self.events.break_promise) if self.workload.audit else None
         """Of a shared subscription of the topic; None: there is none in this run."""
         self.sought: Sought | None = None
@@ -162,9 +164,9 @@ class BrokerWorld(Cluster):
 
     def purged(self, partition: Partition, offsets: list[int]) -> None:
         """Record that a replica purged these offsets."""
-        assert self.wishes is not None, "nobody else purges"
+        assert self.delivery_options is not None, "nobody else purges"
         for offset in offsets:
-            self.wishes.let_go((partition.number, offset), dead=False)
+            self.delivery_options.let_go((partition.number, offset), dead=False)
             self.delivery_checker.purged(partition.name, offset)
         self.events.reached("messages purged")
 
@@ -183,7 +185,7 @@ class BrokerWorld(Cluster):
     @property
     def acknowledged(self) -> int:
         """See Cluster."""
-        books = [self.topic, self.queue, self.wishes, self.served, self.prices]
+        books = [self.topic, self.queue, self.delivery_options, self.served, self.prices]
         if self.deals is not None:
             books += [self.deals.orders, self.deals.invoices, self.deals.mails]
         return sum(book.acknowledged for book in books if book is not None)

@@ -150,7 +150,7 @@ class Fanout(_Publishing):
             self.broken(f"full: it counts {full.discarded()} discards, but dropped {dropped + 3} messages")
 
 
-class Lanes(_Publishing):
+class OrderedBatches(_Publishing):
     """Each node has two Kafka producers without idempotence and one with acks=0. All reconnect at times."""
 
     def __init__(self, world: GatewayWorld) -> None:

@@ -21,7 +21,7 @@ from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
-from tests.sim.cluster.gateways.publishing import Fanout, Lanes
+from tests.sim.cluster.gateways.publishing import Fanout, OrderedBatches
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.workload import Client, Workload, until
@@ -29,7 +29,7 @@ from tests.sim.cluster.plan import Plan
 
 WORKLOADS = {
     "fanout": Fanout,
-    "lanes": Lanes,
+    "ordered batches": OrderedBatches,
     "length limits": LengthLimits,
     "visibility": Visibility,
     "strings": Strings,

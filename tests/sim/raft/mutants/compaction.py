@@ -11,7 +11,7 @@ NO_LAG = "if not lag_ms:\n            return "
 
 MUTANTS = (
     Mutant(
-        "the newest of a key is taken",
+        "compaction removes the newest record",
         (),
         "Compaction takes a record that nothing has replaced.",
         (edit(OffsetMap.sweep, ("> offset or", ">= offset or")),),
@@ -19,7 +19,7 @@ MUTANTS = (
         workload="compaction",
     ),
     Mutant(
-        "tombstones go at once",
+        "tombstones removed too early",
         (),
         "Who reads slowly does not hear that a key was removed.",
         (edit(OffsetMap.sweep, ("offset < expired_before", "True")),),
@@ -27,7 +27,7 @@ MUTANTS = (
         workload="compaction",
     ),
     Mutant(
-        "a restored replica shows what was taken",
+        "compaction gaps not in the snapshot",
         (),
         "The gaps are not in the snapshot: what compaction has taken comes back.",
         (edit(CompactionState.restored, ("restored(edges)", "restored(())")),),
@@ -51,7 +51,7 @@ MUTANTS = (
         workload="compaction",
     ),
     Mutant(
-        "what was given up replaces others",
+        "compaction uses aborted records",
         (),
         "Compaction goes by records that nobody can see.",
         (edit(LogCleaner._read, ("if aborted:", "if False:")),),

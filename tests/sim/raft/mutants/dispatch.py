@@ -17,7 +17,7 @@ MUTANTS = (
         workload="serving",
     ),
     Mutant(
-        "the next consumer is active at once",
+        "single active consumer switches with leases held",
         (),
         "A queue with a single active consumer serves another one while the former still holds messages.",
         (edit(_ConsumerPool.active, ("if any(name != first.consumer_id", "if any(False")),),
@@ -33,7 +33,7 @@ MUTANTS = (
         workload="serving",
     ),
     Mutant(
-        "priorities of consumers are not looked at",
+        "consumer priority ignored",
         (),
         "Consumers share what there is, whatever their priorities.",
         (edit(Dispatcher._choose_in_pool, ("if not pool.ranked:", "if True:")),),
@@ -41,7 +41,7 @@ MUTANTS = (
         workload="serving",
     ),
     Mutant(
-        "subscriptions begin one message too far",
+        "seek skips a message",
         (),
         "A shared subscription that is sought passes over the message that was asked for.",
         (edit(InflightWindow.reset, ("self.end = offset", "self.end = offset + 1")),),
@@ -49,7 +49,7 @@ MUTANTS = (
         workload="serving",
     ),
     Mutant(
-        "who seeks goes nowhere",
+        "seek keeps the position",
         (),
         "A shared subscription that is sought forgets its leases, and goes on where it was.",
         (edit(InflightWindow.reset, ("self.end = offset", "self.end = max(self.end, offset)")),),
@@ -57,7 +57,7 @@ MUTANTS = (
         workload="serving",
     ),
     Mutant(
-        "who seeks gets what is before, too",
+        "seek starts too early",
         (),
         "A shared subscription that is sought begins some messages too early.",
         (edit(InflightWindow.reset, ("self.end = offset", "self.end = max(0, offset - 2)")),),

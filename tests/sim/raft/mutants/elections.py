@@ -8,7 +8,7 @@ from tests.sim.raft.mutants.mutant import Mutant, edit
 
 MUTANTS = (
     Mutant(
-        "vote told before it is on disk",
+        "vote granted before sync",
         (1, 4),
         "A voter answers before (term, vote) is durable.",
         (
@@ -22,7 +22,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "candidate asks before its own vote is on disk",
+        "votes requested before own vote is synced",
         (1, 4),
         "Requests for votes leave at once: a candidate that crashes may vote for another in the same term.",
         (edit(elections._request_votes, ("core.send_durable(request)", "core.send(request)")),),
@@ -56,19 +56,19 @@ MUTANTS = (
         (edit(RaftCore.become_follower, ("            self.write()\n", "")),),
     ),
     Mutant(
-        "vote forgotten at stepping down",
+        "vote reset on step-down",
         (3,),
         "Whoever becomes a follower in its own term may vote once more.",
         (edit(RaftCore.become_follower, ("self.votes.clear()", "self.votes.clear(); self.vote = 0")),),
     ),
     Mutant(
-        "votes for everybody who asks",
+        "vote granted to every candidate",
         (3,),
         "A voter that has voted tells another candidate that it has its vote.",
         (edit(elections._would_vote, ("return core.vote == request.source", "return True")),),
     ),
     Mutant(
-        "log of the candidate not looked at: term",
+        "candidate's last term ignored",
         (6,),
         "A candidate whose last entry is of an older term gets votes.",
         (
@@ -79,7 +79,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "log of the candidate not looked at: index",
+        "candidate's last index ignored",
         (6,),
         "A candidate with a shorter log of the same term gets votes.",
         (
@@ -93,7 +93,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "logs compared by index and term apart",
+        "last index and term compared separately",
         (6,),
         "A candidate with a later last term is refused because its log is shorter: nobody can be elected.",
         (
@@ -197,19 +197,19 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "voters do not stand by their leader",
+        "vote granted despite a live leader",
         (32, 33),
         "A voter that hears its leader helps a candidate all the same.",
         (edit(elections._has_active_leader, ("if request.transfer or core.leader", "if True or core.leader")),),
     ),
     Mutant(
-        "leader does not watch its quorum",
+        "no CheckQuorum",
         (33, 34),
         "A leader that nobody answers leads on.",
         (edit(leader.tick, ("if not _quorum_is_active(core, now_ns):", "if False:")),),
     ),
     Mutant(
-        "messages of older terms taken in",
+        "stale messages accepted",
         (26, 17),
         "Terms of messages are not compared.",
         (
@@ -223,7 +223,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "leader goes on in a term that it only heard of",
+        "leader does not step down for a higher term",
         (23, 24),
         "A leader that learns a later term writes and sends in it, as if it led it.",
         (
@@ -238,7 +238,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "old leader answered nothing",
+        "no response to a stale leader",
         (29,),
         "Whoever is behind in terms gets no answer: a replica of a later term and its group never find together.",
         (
@@ -255,7 +255,7 @@ MUTANTS = (
         (edit(elections.may_campaign, ("if core.damaged or ", "if ")),),
     ),
     Mutant(
-        "campaigns while a snapshot is on its way",
+        "campaigns during snapshot install",
         (53, 60),
         "A replica whose log is about to be replaced stands for election.",
         (edit(elections.may_campaign, ("or core.installing is not None ", "")),),
@@ -272,13 +272,13 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "hands over to one that lacks entries",
+        "leadership transferred to a lagging follower",
         (49,),
         "A leader asks a follower to lead before that has everything.",
         (edit(leader._maybe_send_timeout_now, (" and progress.match == core.log.last_index", "")),),
     ),
     Mutant(
-        "two leaders of a term are put up with",
+        "second leader of a term not detected",
         (3, 27),
         "A leader that hears another one of its own term becomes its follower, and nobody hears of it.",
         (

@@ -13,21 +13,21 @@ from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
     Mutant(
-        "replica's id given again",
+        "replica id reused",
         (),
         "Another replica of a group gets the id that one had before it.",
         (edit(Assignment.reassigned, ("next_replica=number,", "next_replica=self.next_replica,")),),
         Layer.FLEETS,
     ),
     Mutant(
-        "data goes before the group has gone over",
+        "replica deleted before reassignment completes",
         (),
         "A node deletes what it has of a group that is told to go elsewhere, and has not gone yet.",
         (edit(Catalogue.replica_is_gone, ("(*assignment.target, *assignment.leaving)", "assignment.target")),),
         Layer.FLEETS,
     ),
     Mutant(
-        "said to have gone over when it has not",
+        "reassignment completed too early",
         (),
         "The catalogue is told that a group has the wanted members before it has them.",
         (
@@ -40,7 +40,7 @@ MUTANTS = (
         ("join", "drain", "remove", "node dead"),
     ),
     Mutant(
-        "node removed with what it has",
+        "node removed with its replicas",
         (),
         "A node that is to leave is removed at once: its replicas are still members, and nobody moves them.",
         (
@@ -57,7 +57,7 @@ MUTANTS = (
         ("remove", "join", "machine lost"),
     ),
     Mutant(
-        "drained nodes keep what they have",
+        "drained nodes keep their replicas",
         (),
         "Nodes that are to hand over count as good places for replicas and leaders.",
         (edit(ClusterLoad.__init__, ('if node.state == "active" and not node.dead', "if not node.dead")),),
@@ -65,7 +65,7 @@ MUTANTS = (
         ("drain", "join"),
     ),
     Mutant(
-        "new partitions are opened by nobody",
+        "added partitions not opened",
         (),
         "Nodes open a topic's partitions when it is made, and not those that come later.",
         (
@@ -78,7 +78,7 @@ MUTANTS = (
         ("more partitions",),
     ),
     Mutant(
-        "replicas stay where they are",
+        "replicas not rebalanced",
         (),
         "A node that comes gets replicas of new groups only, whatever the others have.",
         (edit(rebalance._best_placement, ("chosen = _best_swap(chosen, cluster)", "pass")),),
@@ -86,7 +86,7 @@ MUTANTS = (
         ("join", "node dead", "drain", "activate", "other replicas"),
     ),
     Mutant(
-        "only the fullest node gives",
+        "rebalancing considers only the fullest node",
         (),
         "Of a group's nodes the one that has most is looked at, also when another one could give something.",
         (
@@ -102,7 +102,7 @@ MUTANTS = (
         ("join", "node dead", "machine lost", "other replicas"),
     ),
     Mutant(
-        "leaders stay where they are",
+        "leaders not rebalanced",
         (),
         "A group is led by the node that led it first, however much that leads besides.",
         (
@@ -131,7 +131,7 @@ MUTANTS = (
         ("join", "node dead"),
     ),
     Mutant(
-        "racks are not looked at",
+        "placement ignores racks",
         (),
         "Replicas go to the nodes that have least, whatever rack those are in, and are moved for no other reason.",
         (

@@ -26,7 +26,7 @@ MUTANTS = (
         "The leader accepts a pipelined batch although it refused the one before.",
         (edit(PublishHandler._follows_accepted, ("return previous in", "return True or previous in")),),
         Layer.GATEWAYS,
-        workload="lanes",
+        workload="ordered batches",
     ),
     Mutant(
         "cancelled consumers not in the snapshot",

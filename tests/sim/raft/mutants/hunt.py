@@ -76,7 +76,7 @@ def differs(mutant: Mutant, path: Path) -> bool:
 
 
 def shown_by(mutant: Mutant) -> list[str]:
-    """The scenarios that name it, and print something else with it: like "b17_answer_to_a_former_leader"."""
+    """The scenarios that name it, and print something else with it: like "b17_response_to_a_former_leader"."""
     paths = sorted(script.SCENARIOS.glob("*.txt"))
     return [path.stem for path in paths if mutant.name in script.read(path).mutants and differs(mutant, path)]
 

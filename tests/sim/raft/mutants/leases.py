@@ -18,7 +18,7 @@ MUTANTS = (
         workload="leases",
     ),
     Mutant(
-        "what is acknowledged comes again",
+        "acknowledged message redelivered",
         (),
         "An acknowledgement gives the message back.",
         (
@@ -42,7 +42,7 @@ MUTANTS = (
         workload="leases",
     ),
     Mutant(
-        "each delivery is the first",
+        "delivery count never rises",
         (),
         "What comes again is said to have never been delivered.",
         (edit(record_state.returned, ("state.deliveries if count_delivery", "0 if count_delivery")),),
@@ -50,7 +50,7 @@ MUTANTS = (
         workload="leases",
     ),
     Mutant(
-        "priorities are not looked at",
+        "message priority ignored",
         (),
         "What is ready is leased in the order in which it was published.",
         (
@@ -58,7 +58,7 @@ MUTANTS = (
             edit(ReadyQueue.remove_at_priority, ("if priority == 0:", "if True:")),
         ),
         Layer.QUEUES,
-        workload="wishes",
+        workload="delivery options",
     ),
     Mutant(
         "a requeued message loses its position",

@@ -14,13 +14,13 @@ _ABA = edit(
 
 MUTANTS = (
     Mutant(
-        "acknowledged before it is on disk",
+        "append acknowledged before sync",
         (4, 9),
         "A follower answers an append as soon as its entries stand in the log.",
         (edit(follower.on_append, ("core.send_durable(response)", "core.send(response)")),),
     ),
     Mutant(
-        "leader counts what is not on its disk",
+        "leader counts its unsynced entries",
         (4, 9),
         "A leader counts its own entries before they are synced.",
         (edit(leader._durable_index, ("return core.stable_index", "return core.log.last_index")),),
@@ -58,19 +58,19 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "commit reaches into the follower's own tail",
+        "follower commits unmatched entries",
         (15, 23),
         "A follower commits as far as its leader, though it has other entries there.",
         (edit(follower.on_append, ("min(append.commit, last)", "min(append.commit, core.log.last_index)")),),
     ),
     Mutant(
-        "beats carry the leader's commit",
+        "heartbeat commits past the match index",
         (15,),
         "A beat tells a follower to commit what it is not known to have.",
         (edit(leader._send_heartbeat, ("min(core.commit, progress.match)", "core.commit")),),
     ),
     Mutant(
-        "stale append cuts the log",
+        "stale append truncates the log",
         (14,),
         "What stands behind the entries of an append is cut off, also where it does not contradict them.",
         (
@@ -85,7 +85,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "cuts one entry too many",
+        "truncates one entry too many",
         (22,),
         "A follower that drops conflicting entries drops the one before them too.",
         (
@@ -107,7 +107,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "term of the entry before not compared",
+        "previous term not compared",
         (15, 18),
         "An append is taken wherever the follower has any entry at the index before it.",
         (
@@ -121,13 +121,13 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "entries that contradict are kept",
+        "conflicting entries kept",
         (14, 15),
         "A follower takes its own entry at an index for the leader's.",
         (edit(follower._merge_entries, ("if term == entry.term:", "if term is not None:")),),
     ),
     Mutant(
-        "refusal taken for progress",
+        "rejection counted as progress",
         (16,),
         "A leader believes that a follower has the entries where their logs may agree.",
         (
@@ -148,7 +148,7 @@ MUTANTS = (
         (edit(Progress.acknowledged, ("if index <= self.match:", "if index == self.match:")),),
     ),
     Mutant(
-        "answer of an older term counts",
+        "response from an older term counts",
         (17,),
         "A leader takes a follower's answer to a leader of before for one to itself.",
         (
@@ -162,7 +162,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "late refusal taken for loss",
+        "late rejection treated as data loss",
         (18,),
         "A refusal that was sent before the follower caught up makes the leader believe that it lost entries.",
         (edit(leader._on_rejected, ("known = response.sequence > progress.confirmed_sequence", "known = True")),),
@@ -192,7 +192,7 @@ MUTANTS = (
         (edit(leader._retry_unanswered, ("if progress.window and progress.acked_ns <= late:", "if False:")),),
     ),
     Mutant(
-        "question never repeated",
+        "probe never retried",
         (27,),
         "A probe or an offer that was lost is waited for for ever.",
         (
@@ -203,7 +203,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "budget not given back at commit",
+        "uncommitted bytes not released on commit",
         (70,),
         "What was committed still counts as waiting: the leader refuses everything at last.",
         (
@@ -214,7 +214,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "budget kept when leadership ends",
+        "uncommitted bytes not released on step-down",
         (70,),
         "A leader that steps down still counts what waited, and refuses proposals when it leads again.",
         (edit(RaftCore.end_leadership, ("        self.uncommitted_bytes = 0\n", "")),),
@@ -226,7 +226,7 @@ MUTANTS = (
         (edit(RaftCore._on_message, ("self.role is Role.FENCED or message.target", "message.target")),),
     ),
     Mutant(
-        "success behind a failure counts",
+        "write after a failed one counts",
         (7, 10),
         "What waited for a write that failed is said when a later one is called done.",
         (
@@ -238,7 +238,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "windows have no end",
+        "unbounded replication window",
         (65,),
         "A follower that does not answer is sent everything all the same.",
         (edit(Progress.full, ("return ", "return False and ")),),

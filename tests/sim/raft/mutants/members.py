@@ -35,7 +35,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "members in force only when committed",
+        "membership applied only on commit",
         (46,),
         "A replica goes by the last committed members, not by those in its log.",
         (
@@ -50,7 +50,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "members kept when their entry is cut off",
+        "membership kept after truncation",
         (47,),
         "A change that was truncated stays in force.",
         (
@@ -61,7 +61,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "change before an own entry is committed",
+        "membership change before the term's first commit",
         (44,),
         "A new leader changes members before it knows what is committed.",
         (edit(conf_change.begin, ("if core.commit < core.first_of_term:", "if False:")),),
@@ -78,13 +78,13 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "joint members left before they are committed",
+        "joint consensus left before commit",
         (44, 46),
         "The second step is taken while a majority may not know of the first.",
         (edit(conf_change.committed, ("if core.membership_index > core.commit:", "if False:")),),
     ),
     Mutant(
-        "second step forgotten",
+        "joint consensus never left",
         (49,),
         "The group stays between two sets of voters.",
         (edit(conf_change.committed, ("    if core.membership.joint:\n", "    if False:\n")),),
@@ -96,7 +96,7 @@ MUTANTS = (
         (edit(conf_change._check_caught_up, ("if core.membership.is_voter(voter):", "if True:")),),
     ),
     Mutant(
-        "leader that was taken out leads on",
+        "removed leader keeps leading",
         (49,),
         "Who is no voter any more stays leader.",
         (edit(conf_change.committed, ("if core.replica not in core.membership.voters:", "if False:")),),

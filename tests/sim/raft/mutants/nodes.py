@@ -19,7 +19,7 @@ MUTANTS = (
         ("power cut", "power cut everywhere"),
     ),
     Mutant(
-        "failed write taken for a good one",
+        "failed write reported as durable",
         (7, 10),
         "After an error of the disk, what waited is told that it is durable.",
         (edit(wal.Wal.fail, ("item.done(self.failed)", "item.done(None)")),),
@@ -27,7 +27,7 @@ MUTANTS = (
         ("sync error", "write error"),
     ),
     Mutant(
-        "cut entries stay in the queue for the state machine",
+        "truncated entries applied",
         (21,),
         "Entries that were truncated are applied when others of their index are committed.",
         (
@@ -70,7 +70,7 @@ MUTANTS = (
         Layer.NODES,
     ),
     Mutant(
-        "repetitions not recognized",
+        "duplicate batch not detected",
         (66, 67),
         "A producer that sends a batch again has it in the topic twice.",
         (

@@ -9,7 +9,7 @@ from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
     Mutant(
-        "whoever claims takes everything",
+        "claim ignores the idle time",
         (),
         "A claim takes messages from consumers that were given them just now.",
         (
@@ -17,10 +17,10 @@ MUTANTS = (
             edit(claim._held_since, ("run[2].leased_ms > since_ms", "False")),
         ),
         Layer.QUEUES,
-        workload="wishes",
+        workload="delivery options",
     ),
     Mutant(
-        "dead letters that were taken back stay on their way",
+        "redrive never confirms moved messages",
         (),
         "The queue of the dead never hears that they have arrived.",
         (edit(redriven, ("state.shared[subscription].finish_dead_letters(first, last)", "pass")),),
@@ -28,7 +28,7 @@ MUTANTS = (
         workload="redrives",
     ),
     Mutant(
-        "whoever stops a redrive has all of it back",
+        "stopping a redrive requeues sent messages",
         (),
         "What may have been sent already is given back, too, and is there twice.",
         (edit(Outbox.cancel, ("if not self._waiting and not head:", "if False:")),),

@@ -9,7 +9,7 @@ from tests.sim.raft.mutants.mutant import Mutant, edit
 
 MUTANTS = (
     Mutant(
-        "read answered without asking anybody",
+        "read without ReadIndex",
         (41, 43),
         "A leader answers reads because it led a moment ago: while it was paused another one was elected.",
         (
@@ -48,7 +48,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "rounds of reads are not told apart",
+        "read rounds share a number",
         (39,),
         "Every round has the same number: an old answer confirms a new read.",
         (edit(PendingReads.begin, ("self.round += 1", "self.round = 1")),),
@@ -80,7 +80,7 @@ MUTANTS = (
         (edit(RaftCore.ready, (" and self.applied_index >= self.first_of_term", "")),),
     ),
     Mutant(
-        "sleeps while followers lack entries",
+        "quiesces while followers lag",
         (37,),
         "A group falls asleep that is not done.",
         (
@@ -93,7 +93,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "sleeper ignores candidates",
+        "quiesced follower ignores candidates",
         (37,),
         "A follower that sleeps does not hear who wants to lead.",
         (
@@ -108,7 +108,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "sleeper not woken when its leader's node is silent",
+        "quiesced follower misses leader failure",
         (37,),
         "A follower sleeps on when its leader is gone.",
         (
@@ -122,7 +122,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "lagging replica forgotten in the sleep",
+        "quiesced leader ignores a returning node",
         (37,),
         "A leader that sleeps is not woken by a node that comes back.",
         (
@@ -133,7 +133,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "snapshot offered is taken for one's own log",
+        "snapshot's term not compared",
         (55, 56),
         "A follower that has any entry at the snapshot's index says that it has the leader's.",
         (
@@ -144,7 +144,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "snapshot behind the commit is wanted",
+        "stale snapshot installed",
         (14, 57),
         "A follower lets a snapshot replace what it has and knows to be committed.",
         (
@@ -158,19 +158,19 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "members of an installed snapshot not taken over",
+        "installed snapshot's membership ignored",
         (48,),
         "A replica goes by its former members behind a snapshot.",
         (edit(follower.installed, ("core.memberships = [(index, membership), *later]", "pass")),),
     ),
     Mutant(
-        "commit stays behind an installed snapshot",
+        "commit index not advanced by a snapshot",
         (53, 57),
         "A replica has a snapshot and believes that what is in it is not committed.",
         (edit(follower.installed, ("core.commit = max(core.commit, index)", "pass")),),
     ),
     Mutant(
-        "conflict with the snapshot's own entry asked about for ever",
+        "endless probe at the snapshot index",
         (29, 55),
         "A leader does not offer its snapshot to whoever contradicts the last entry that is in it.",
         (edit(leader._on_rejected, ("if not response.damaged:", "if False:")),),
@@ -182,7 +182,7 @@ MUTANTS = (
         (edit(leader._offer, ("        _send_offer(core, progress)\n", "")),),
     ),
     Mutant(
-        "all that is in the log is committed at the start",
+        "whole log committed at startup",
         (57,),
         "A replica that starts takes its whole log for committed.",
         (edit(RaftCore.__init__, ("self.commit = log.snapshot_index", "self.commit = log.last_index")),),

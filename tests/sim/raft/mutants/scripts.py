@@ -7,7 +7,7 @@ from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
     Mutant(
-        "entries that were read are not looked at again",
+        "loaded entries not rechecked",
         (21,),
         "What was read for a follower is sent, whatever has become of the log meanwhile.",
         (
@@ -19,7 +19,7 @@ MUTANTS = (
         Layer.SCRIPTS,
     ),
     Mutant(
-        "who is taken out does not stand",
+        "uncommitted removal stops a campaign",
         (35,),
         "A replica goes by a change that is not committed, and which nobody else may have.",
         (
@@ -38,7 +38,7 @@ MUTANTS = (
         Layer.SCRIPTS,
     ),
     Mutant(
-        "answer of a stranger counts",
+        "response from a non-member counts",
         (51,),
         "A leader takes what a replica says that has left for the word of another one.",
         (
@@ -53,7 +53,7 @@ MUTANTS = (
         Layer.SCRIPTS,
     ),
     Mutant(
-        "loss not noticed",
+        "follower's data loss ignored",
         (63,),
         "A leader ignores that a follower does not have what it had acknowledged.",
         (edit(leader._on_rejected, ("if known and not response.damaged:", "if False:")),),

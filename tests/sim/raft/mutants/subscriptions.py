@@ -11,7 +11,7 @@ from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
     Mutant(
-        "a restored replica takes a subscription for an older one",
+        "subscription id not in the snapshot",
         (),
         "Which subscription it is gets lost with a snapshot: the next leader begins it anew.",
         (edit(TopicSubscription.restored, ("cls(subscription_id,", "cls(0,")),),
@@ -19,14 +19,14 @@ MUTANTS = (
         workload="leases",
     ),
     Mutant(
-        "subscriptions go on one message too far",
+        "resumed subscription skips a message",
         (),
         "Whoever goes on where a subscription was committed misses the next message.",
         (edit(OffsetStore.store, ("(offset, self.last_log_time_ms)", "(offset + 1, self.last_log_time_ms)")),),
         Layer.BROKERS,
     ),
     Mutant(
-        "partitions go to the next member at once",
+        "partition reassigned before it is released",
         (),
         "A member of a group is given a partition that another one still reads.",
         (
@@ -42,7 +42,7 @@ MUTANTS = (
         Layer.BROKERS,
     ),
     Mutant(
-        "filters let everything through",
+        "filter applied per batch",
         (),
         "Whoever wants some of the messages is given all those of a batch that has one.",
         (edit(filtering.find_matches, ("if matcher.matches(record):", "if True:")),),
@@ -50,7 +50,7 @@ MUTANTS = (
         workload="transactions",
     ),
     Mutant(
-        "what is behind an unwanted message counts as done",
+        "filter drops matching messages",
         (),
         "A subscription with a filter passes over messages that it wants.",
         (

@@ -12,7 +12,7 @@ from tests.unit.node.coordinator import test_transaction_coordinator
 
 MUTANTS = (
     Mutant(
-        "what is not decided is read",
+        "open transaction is read",
         (),
         "Readers of a topic are given what a transaction has published so far.",
         (edit(Transactions.last_stable_offset, ("if first is None", "if True")),),
@@ -20,7 +20,7 @@ MUTANTS = (
         workload="transactions",
     ),
     Mutant(
-        "what was given up is read",
+        "aborted transaction is read",
         (),
         "Readers of a topic are given what a transaction has published that was given up.",
         (edit(FetchHandler._is_removed, ("return True", "return False")),),
@@ -28,7 +28,7 @@ MUTANTS = (
         workload="transactions",
     ),
     Mutant(
-        "a restored replica forgets what is not decided",
+        "open transactions not in the snapshot",
         (),
         "What a transaction has published before a snapshot counts with the snapshot.",
         (edit(Transactions.restore, ("in rows:", "in rows[:0]:")),),
@@ -36,7 +36,7 @@ MUTANTS = (
         workload="transactions",
     ),
     Mutant(
-        "whoever has the name can commit",
+        "fenced producer commits",
         (),
         "A transaction that was replaced by another one of its name commits that one instead.",
         (edit(table._same_epoch, ("return (transaction", "return True or (transaction")),),
@@ -44,7 +44,7 @@ MUTANTS = (
         workload="transactions",
     ),
     Mutant(
-        "a name that is used again leaves the former transaction open",
+        "fenced transaction stays open",
         (),
         "Nobody tells the partitions of a transaction that was left behind that it is over.",
         (edit(TransactionTable._begin, ("elif previous.state == ONGOING:", "elif False:")),),
@@ -52,7 +52,7 @@ MUTANTS = (
         workload="transactions",
     ),
     Mutant(
-        "a decision is told once",
+        "transaction marker not retried",
         (),
         "A partition that could not be told what a transaction comes to never hears of it.",
         (edit(TransactionCoordinator._on_notified, ("self._retries.append((key, group))", "pass")),),
@@ -60,7 +60,7 @@ MUTANTS = (
         directed=test_transaction_coordinator.test_failed_marker_is_resent_until_it_is_confirmed,
     ),
     Mutant(
-        "a new coordinator carries out nothing",
+        "new coordinator sends no markers",
         (),
         "What was decided and not told everywhere when its leader died stays so.",
         (edit(TransactionCoordinator.on_role_change, ("self.post(name, always=True)", "pass")),),

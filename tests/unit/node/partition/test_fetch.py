@@ -29,13 +29,13 @@ class NurseryTasks:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self.lanes: list[str] = []
+        self.thread_queues: list[str] = []
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         self._nursery.start_soon(run, *args, name=name)
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
-        self.lanes.append(lane)
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
+        self.thread_queues.append(thread_queue)
         return work()
 
 
@@ -224,4 +224,4 @@ async def test_timestamp_lookup_decompresses_large_batches_in_a_thread(nursery: 
     request = Locate(1_000)
     readers.locate(request)
     assert (await request.promise.wait()).offset == 0
-    assert tasks.lanes == ["opening"]
+    assert tasks.thread_queues == ["opening"]

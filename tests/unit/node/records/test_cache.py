@@ -109,7 +109,7 @@ class Threads:
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         raise AssertionError("nothing is spawned")
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         self.works += 1
         await trio.lowlevel.checkpoint()
         return work()

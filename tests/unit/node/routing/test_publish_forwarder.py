@@ -49,7 +49,7 @@ class SlowTasks(RealTasks):
         super().__init__(nursery, Poller(nursery))
         self.may_go_on = trio.Event()
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         await self.may_go_on.wait()
         return work()
 

@@ -224,7 +224,7 @@ class Threads:
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         raise AssertionError("nothing is spawned")
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         return work()
 
 

@@ -70,7 +70,7 @@ def of_vote(vote: Vote) -> str:
     return f"term {vote.term}, " + (f"voted {vote.replica}" if vote.replica else "no vote")
 
 
-def of_office(replica: int, core: RaftCore) -> str:
+def of_role(replica: int, core: RaftCore) -> str:
     """What it is, in which term."""
     if core.failure:
         return f"{replica} is fenced: {core.failure.partition(':')[0].partition(';')[0]}"
@@ -92,7 +92,7 @@ def of_replica(replica: Replica) -> str:
     core, log = replica.core, replica.log
     if core is None:
         return f"{replica.id} is down"
-    text = f"{of_office(replica.id, core)}, log to {log.last_index}/{log.last_term}, committed {core.commit}"
+    text = f"{of_role(replica.id, core)}, log to {log.last_index}/{log.last_term}, committed {core.commit}"
     flags = {
         "ready": core.ready,
         "asleep": core.asleep,

@@ -1,7 +1,7 @@
 """Regression tests for seeds that exposed a bug in the broker or the simulator.
 
-tests/sim/kept stores their plans, because the plan generated from a seed can change. To trace one:
-`scripts/simulate --plan tests/sim/kept/NAME.json --trace`
+tests/sim/regressions stores their plans, because the plan generated from a seed can change. To trace one:
+`scripts/simulate --plan tests/sim/regressions/NAME.json --trace`
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from tests.sampling import sampled
 from tests.sim.cluster.layers import run_any
 from tests.sim.cluster.plan import Plan
 
-FOLDER = Path(__file__).with_name("kept")
-KEPT = {
+FOLDER = Path(__file__).with_name("regressions")
+REGRESSIONS = {
     "fleets-46": "consumers that were there already were given nothing from partitions that came later",
     "fleets-128": "a node that was away while its catalogue came to be led by a new one did not let that in, ever",
     "fleets-94": "when a topic was deleted the others were not spread anew",
@@ -44,11 +44,11 @@ KEPT = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sampled(KEPT, ["groups-2598", "fleets-16"]))
+@pytest.mark.parametrize("name", sampled(REGRESSIONS, ["groups-2598", "fleets-16"]))
 def test_regression_plan_passes(name: str) -> None:
     plan = Plan.from_json((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
-    assert run_any(plan).broken == [], KEPT[name]
+    assert run_any(plan).broken == [], REGRESSIONS[name]
 
 
 def test_every_regression_plan_has_a_reason() -> None:
-    assert sorted(path.stem for path in FOLDER.glob("*.json")) == sorted(KEPT)
+    assert sorted(path.stem for path in FOLDER.glob("*.json")) == sorted(REGRESSIONS)
