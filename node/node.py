@@ -35,11 +35,11 @@ from cluster.model.features import FEATURES, PARITY_FEATURE
 from cluster.model.key_commands import KeyCommand, RewindTime
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
-from node.broker.access.dead_letter_router import CatalogueRouter
-from node.broker.consumer import Attachments
-from node.broker.dead_letter_drain import AutoDeleter, DeadLetterProbe
-from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
-from node.broker.exclusive_queues import ExclusiveQueues
+from node.broker.auto_delete.dead_letter_drain import AutoDeleter, DeadLetterProbe
+from node.broker.auto_delete.ephemeral_subscriptions import EphemeralSubscriptions
+from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
+from node.broker.consume.attachment import Attachments
+from node.broker.exchanges.dead_letter_router import CatalogueRouter
 from node.broker.facade import Broker
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver

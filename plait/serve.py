@@ -318,7 +318,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
     from gateways.native.waiting import explain_wait
-    from node.broker.backlog_metrics import put_backlogs
+    from node.broker.overview.backlog_metrics import put_backlogs
     from node.clock.cluster_clock import ClusterClock
     from node.monitoring.catch_up import CatchUp
     from node.monitoring.collector import MetricsCollector

@@ -90,7 +90,7 @@ class LimitLog:
         }
 
     def codes(self) -> list[str]:
-        """Return `recent` as codes of node/broker/stuck.py."""
+        """Return `recent` as codes of node/broker/overview/stuck.py."""
         return [limit_code(name, cause) for name, cause in self.recent().items()]
 
 

@@ -13,7 +13,7 @@ from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.listener import Listener
 from node.broker import Broker
-from node.broker.lease_holders import ConsumerInfo
+from node.broker.overview.results import ConsumerInfo
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 

@@ -14,8 +14,7 @@ from gateways.common.connection import FINAL_ERROR_S, Connection
 from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Session
-from node.broker.lease_holders import ConsumerInfo
-from node.broker.overview_results import ConnectionInfo
+from node.broker.overview.results import ConnectionInfo, ConsumerInfo
 from plait.wire.errors import LimitReached, PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment, Stream
 

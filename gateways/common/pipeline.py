@@ -14,7 +14,7 @@ from gateways.common.limits import ListenerLimits
 from gateways.common.session import Driver
 from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
-from node.broker.auth import Login
+from node.broker.auth.login import Login
 from plait.wire.errors import PlaitError, Unavailable
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise

@@ -9,7 +9,7 @@ from gateways.kafka.errors import Code, Scope
 from gateways.kafka.protocol_switch import stands_by
 from gateways.kafka.schemas.classic_groups import HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, SYNC_GROUP
 from gateways.kafka.session import Handlers, Request, Response
-from node.broker.classic_groups import Assignment, Caller, MemberProfile
+from node.broker.kafka.classic_groups import Assignment, Caller, MemberProfile
 from plait.wire.errors import LimitReached, PlaitError, SettingInvalid
 
 MEMBER_ID_PREFIX_CHARACTERS = 200

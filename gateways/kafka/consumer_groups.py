@@ -15,7 +15,7 @@ from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONS
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
 from node.broker import TopicView
-from node.broker.kafka_groups import JOIN_EPOCH, Heartbeat, MemberDescription
+from node.broker.kafka.consumer_groups import JOIN_EPOCH, Heartbeat, MemberDescription
 from plait.wire.errors import PlaitError
 
 HEARTBEAT_INTERVAL_MS = 1_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schemas.classic_groups import DELETE_GROUPS, DESCRIBE_GROUPS, LIST_GROUPS
 from gateways.kafka.session import Handlers, Request, Response
-from node.broker.classic_groups import GroupReport
+from node.broker.kafka.classic_groups import GroupReport
 from plait.wire.errors import PlaitError
 
 GROUP_OPERATIONS = 1 << 3 | 1 << 6 | 1 << 8

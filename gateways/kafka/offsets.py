@@ -12,7 +12,7 @@ from gateways.kafka.schemas.offsets import OFFSET_COMMIT, OFFSET_DELETE, OFFSET_
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
 from node.broker import TopicView
-from node.broker.kafka_groups import METADATA_BYTES_MAX, NO_OFFSET, FetchedOffsets, GroupOffset
+from node.broker.kafka.consumer_groups import METADATA_BYTES_MAX, NO_OFFSET, FetchedOffsets, GroupOffset
 from plait.wire.errors import LimitReached, PlaitError
 
 TOPIC_ID_VERSION = 10

@@ -15,8 +15,8 @@ from gateways.kafka.schemas.transactions import (
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
 from node.broker import ProducerEpoch, TopicView, TransactionKey
-from node.broker.kafka_groups import METADATA_BYTES_MAX, GroupOffset
-from node.broker.transactional_producers import Committer
+from node.broker.kafka.consumer_groups import METADATA_BYTES_MAX, GroupOffset
+from node.broker.kafka.transactional_producers import Committer
 from plait.wire import errors
 
 _FENCED_SINCE = {22: 4, 24: 2, 25: 2, 26: 2}

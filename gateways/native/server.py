@@ -9,7 +9,7 @@ from gateways.native.handlers.table import HANDLERS
 from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session, connection_error
 from node.broker import Broker
-from node.broker.lease_holders import ConsumerInfo
+from node.broker.overview.results import ConsumerInfo
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 

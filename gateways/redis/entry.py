@@ -13,7 +13,7 @@ from msgspec import DecodeError, msgpack
 
 from gateways.redis.replies import Reply
 from gateways.redis.stream_ids import format_id
-from node.broker.streams import StreamEntry
+from node.broker.redis.streams import StreamEntry
 from plait.wire import dead_letters
 from plait.wire.errors import BatchInvalid
 from plait.wire.records import read_headers

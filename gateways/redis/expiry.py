@@ -12,7 +12,7 @@ from gateways.redis.session import Request
 from gateways.redis.string_queue import run_now, submit
 from gateways.redis.table import Command, Handlers, Lane
 from node.broker import ChangeKeys
-from node.broker.strings import Operation, Outcome
+from node.broker.redis.strings import Operation, Outcome
 from plait.wire.errors import NotFound
 
 CONDITIONS = {b"NX": "persistent", b"XX": "volatile", b"GT": "later", b"LT": "earlier"}

@@ -10,7 +10,7 @@ from gateways.redis.errors import RedisError, text
 from gateways.redis.keys import Keys
 from gateways.redis.session import Request
 from node.broker import TopicView
-from node.broker.stream_groups import GroupMissing, StreamGroupHandle
+from node.broker.redis.stream_groups import GroupMissing, StreamGroupHandle
 
 T = TypeVar("T")
 

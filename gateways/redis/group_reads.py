@@ -17,7 +17,7 @@ from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
 from gateways.redis.session import Context, Request
 from gateways.redis.stream_ids import format_id, parse_id
 from gateways.redis.table import Command, Handlers
-from node.broker.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
+from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
 from plait.wire.errors import PlaitError
 
 

@@ -14,7 +14,7 @@ from gateways.redis.session import Request
 from gateways.redis.stream_ids import parse_id, parse_range_start
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
-from node.broker.stream_groups import StreamGroupHandle
+from node.broker.redis.stream_groups import StreamGroupHandle
 
 _logger = structlog.get_logger("plait.gateways.redis")
 

@@ -11,7 +11,7 @@ from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
 from node.broker import check_topic_name
-from node.broker.strings import NAME_BYTES_MAX
+from node.broker.redis.strings import NAME_BYTES_MAX
 from plait.wire.errors import NameInvalid
 
 _ENCODED = re.compile(r"(.*)%db([0-9]{1,2})", re.DOTALL)

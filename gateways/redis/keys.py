@@ -9,8 +9,8 @@ from gateways.redis.errors import WRONG_TYPE, RedisError
 from gateways.redis.key_names import name_of
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
-from node.broker.streams import CREATED_BY_REDIS
-from node.broker.strings import Operation
+from node.broker.redis.streams import CREATED_BY_REDIS
+from node.broker.redis.strings import Operation
 from plait.wire.errors import NotFound
 
 T = TypeVar("T")

@@ -18,7 +18,7 @@ from gateways.redis.session import Context, Request
 from gateways.redis.string_queue import run_now, submit
 from gateways.redis.table import Command, Handlers, Lane
 from node.broker import KeyState, compile_glob
-from node.broker.strings import Operation
+from node.broker.redis.strings import Operation
 
 KEYS_PER_STEP = 1_000
 """Keys handled without yielding to other tasks."""

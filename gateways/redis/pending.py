@@ -12,7 +12,7 @@ from gateways.redis.replies import NULL_ARRAY, Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_ids import entry_targets, format_id, parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Command, Handlers, Lane
-from node.broker.stream_groups import DELIVERIES_MAX, Claim, Delivery, PendingQuery, StreamGroupHandle
+from node.broker.redis.stream_groups import DELIVERIES_MAX, Claim, Delivery, PendingQuery, StreamGroupHandle
 
 AUTO_CLAIM_COUNT = 100
 AUTO_CLAIM_COUNT_MAX = (1 << 59) - 1

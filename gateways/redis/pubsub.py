@@ -9,7 +9,7 @@ from gateways.redis.replies import Push, Reply, Several
 from gateways.redis.session import Request, Session
 from gateways.redis.table import Command, Handlers, Lane
 from node.broker import SubscriptionKind
-from node.broker.pubsub import ORDERED_BYTES_MAX
+from node.broker.redis.pubsub import ORDERED_BYTES_MAX
 
 CHANNEL, PATTERN, SHARD = SubscriptionKind
 

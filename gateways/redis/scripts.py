@@ -13,7 +13,7 @@ from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.string_queue import submit
 from gateways.redis.table import Command, Handlers
-from node.broker.strings import Operation
+from node.broker.redis.strings import Operation
 
 NO_LUA = "ERR Plait runs no Lua; the only supported scripts are those of redis-py's Lock"
 

@@ -23,7 +23,7 @@ from gateways.redis.parser import Parsed, Parser, ProtocolError
 from gateways.redis.replies import Push, Reply, Several, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
-from node.broker.auth import Login
+from node.broker.auth.login import Login
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, TimedOut
 from replication.runtime.environment import Environment

@@ -9,7 +9,7 @@ from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
-from node.broker.access.stream_admin import DURATION_S_MAX, SIZE_MAX
+from node.broker.access.redis.streams import DURATION_S_MAX, SIZE_MAX
 
 _SETTINGS = {"IDMP-DURATION": (DURATION_S_MAX, "seconds"), "IDMP-MAXSIZE": (SIZE_MAX, "entries")}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from gateways.redis.errors import RedisError
-from node.broker.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX
+from node.broker.redis.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX
 
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 _ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")

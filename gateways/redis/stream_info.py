@@ -13,8 +13,8 @@ from gateways.redis.replies import Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_ids import format_id
 from gateways.redis.table import Command, Handlers
-from node.broker.stream_groups import GroupInfo, GroupMissing, PendingQuery
-from node.broker.streams import ID_MAX
+from node.broker.redis.stream_groups import GroupInfo, GroupMissing, PendingQuery
+from node.broker.redis.streams import ID_MAX
 
 FULL_COUNT = 10
 FULL_COUNT_MAX = 10_000

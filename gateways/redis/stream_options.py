@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.stream_ids import parse_id
-from node.broker.streams import Trim
+from node.broker.redis.streams import Trim
 
 REFERENCE_POLICIES = (b"KEEPREF", b"DELREF", b"ACKED")
 APPROXIMATE_LIMIT = 10_000

@@ -17,7 +17,7 @@ from gateways.redis.session import Request, Session
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
-from node.broker.streams import ID_MAX, Page, StreamInfo
+from node.broker.redis.streams import ID_MAX, Page, StreamInfo
 from plait.wire.errors import PlaitError
 
 REPLY_BYTES_MAX = 128 << 20

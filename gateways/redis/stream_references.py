@@ -10,7 +10,7 @@ from gateways.redis.session import Request
 from gateways.redis.stream_ids import parse_id
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
-from node.broker.access.stream_admin import Outcome, References
+from node.broker.access.redis.streams import Outcome, References
 
 _REFERENCES = {b"KEEPREF": References.KEEP, b"DELREF": References.DELETE, b"ACKED": References.ACKED}
 _NOT_POSITIVE = "ERR Number of IDs must be a positive integer"

@@ -21,7 +21,7 @@ from gateways.redis.stream_ids import INVALID_ID, entry_targets, format_id, pars
 from gateways.redis.stream_options import parse_options
 from gateways.redis.table import Command, Handlers, Lane
 from node.broker import TopicView
-from node.broker.streams import EXHAUSTED, Append
+from node.broker.redis.streams import EXHAUSTED, Append
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.promise import Promise
 

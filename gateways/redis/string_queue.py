@@ -12,7 +12,7 @@ from gateways.redis.keys import Keys, wrong_type
 from gateways.redis.overlap import complete
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request, Session
-from node.broker.strings import NAMES_MAX, REPLY_BYTES_MAX, Operation, Outcome, first_page
+from node.broker.redis.strings import NAMES_MAX, REPLY_BYTES_MAX, Operation, Outcome, first_page
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, PlaitError, StorageFull, WrongKind
 from replication.runtime.promise import Promise
 

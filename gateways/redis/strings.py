@@ -15,7 +15,7 @@ from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.string_queue import ToReply, run_now, submit
 from gateways.redis.table import Command, Handlers, Lane
-from node.broker.strings import NAMES_MAX, Operation, Outcome, Value
+from node.broker.redis.strings import NAMES_MAX, Operation, Outcome, Value
 
 CONDITIONS = {b"NX": "absent", b"XX": "present"}
 DEADLINES = {b"EX": ("after", 1_000), b"PX": ("after", 1), b"EXAT": ("at", 1_000), b"PXAT": ("at", 1)}

@@ -7,18 +7,19 @@ from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.session import BrokerSession
 from node.broker.access.topology import TopicView
-from node.broker.consumer import Attachment
-from node.broker.consumer_groups import GroupAssignment
-from node.broker.consumers import ConsumerOptions
-from node.broker.declared_queues import QueueStatus
-from node.broker.exchange_publisher import is_queue_full
-from node.broker.exchanges import BindingInfo, ExchangeInfo
+from node.broker.admin.declared_queues import QueueStatus
+from node.broker.auth.permissions import Grant
+from node.broker.consume.attachment import Attachment
+from node.broker.consume.consumer_groups import GroupAssignment
+from node.broker.consume.consumers import ConsumerOptions
+from node.broker.consume.receiver import ReceivedRecords, ReceiveOptions
+from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
+from node.broker.exchanges.publisher import is_queue_full
 from node.broker.facade import Broker
-from node.broker.glob import compile_glob
-from node.broker.keys import KeyState
-from node.broker.permissions import Grant
-from node.broker.pubsub import SubscriptionKind
-from node.broker.receiver import ReceivedRecords, ReceiveOptions
+from node.broker.kafka.topic_logs import FetchOptions, PartitionFetch
+from node.broker.redis.glob import compile_glob
+from node.broker.redis.keys import KeyState
+from node.broker.redis.pubsub import SubscriptionKind
 from node.broker.results import (
     ClusterStatus,
     GroupInfo,
@@ -42,7 +43,6 @@ from node.broker.results import (
     TraceEvent,
     TransactionInfo,
 )
-from node.broker.topic_logs import FetchOptions, PartitionFetch
 from node.broker.transactions import TransactionKey
 from node.coordinator.seek_watchers import Position
 from node.delivery.lease_owners import COUNTED_REQUEST

@@ -12,8 +12,18 @@ from typing import Any
 
 from msgspec import UNSET, UnsetType
 
-from node.broker.stuck import Stuck
 from node.state.redrive import TaskRecord
+
+
+@dataclass(frozen=True, slots=True)
+class Stuck:
+    """One reason why messages are not moving. `code` is stable; the sentences may change."""
+
+    code: str
+    message: str
+    advice: str
+    severity: str = "warning"
+    """It is "info" if the messages wait because of a setting or delivery option."""
 
 
 @dataclass(frozen=True, slots=True)

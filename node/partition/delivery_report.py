@@ -35,7 +35,7 @@ class DeliveryReport(NamedTuple):
     oldest_age_ms: int | None
     """None if the oldest record was trimmed while it was pending."""
     stuck: list[str]
-    """Codes from node/broker/stuck.py. A space and a cause may follow a code."""
+    """Codes from node/broker/overview/stuck.py. A space and a cause may follow a code."""
     dead_letters: int = 0
 
 

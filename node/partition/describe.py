@@ -26,7 +26,7 @@ class PartitionStats:
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """(backlog records, leased records, consumers) for each shared subscription."""
     stuck: dict[str, list[str]] = field(default_factory=dict)
-    """The codes of each shared subscription (node/broker/stuck.py). Only a leader reports them."""
+    """The codes of each shared subscription (node/broker/overview/stuck.py). Only a leader reports them."""
     attended: frozenset[str] = frozenset()
     """The shared subscriptions that have a consumer or were polled recently."""
 

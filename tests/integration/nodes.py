@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 
 from node.broker import Broker, ConsumerOptions
-from node.broker.consumer import Attachment
+from node.broker.consume.attachment import Attachment
 from node.dispatch.consumer import LeasedRun
 from node.node import Node, NodeSettings
 from plait.wire.batch import BatchBuilder, encode_batch, iterate_run

@@ -4,7 +4,7 @@ from functools import partial
 
 import trio
 
-from node.broker import backlog_metrics, overview
+from node.broker.overview import backlog_metrics, collector
 from node.monitoring.collector import OTHER
 from tests.integration.clusters import retrying, running_cluster
 from tests.integration.nodes import batch_of, running_node
@@ -29,8 +29,8 @@ async def test_largest_backlogs_have_series_and_the_rest_are_summed(tmp_path, mo
 
 
 async def test_a_late_collection_is_replaced_by_the_previous_one_for_a_limited_time(tmp_path, monkeypatch):
-    monkeypatch.setattr(overview, "CACHE_MS", 0)
-    monkeypatch.setattr(overview, "CACHE_NS_PER_PARTITION", 0)
+    monkeypatch.setattr(collector, "CACHE_MS", 0)
+    monkeypatch.setattr(collector, "CACHE_NS_PER_PARTITION", 0)
     backlog, age = ("queue_backlog_records", "jobs"), ("cluster_metrics_age_seconds",)
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {}).wait()
@@ -42,7 +42,7 @@ async def test_a_late_collection_is_replaced_by_the_previous_one_for_a_limited_t
                 found = await scrape(node)
                 assert found[backlog] == 0
                 assert found[age] > 0
-                patch.setattr(overview, "FALLBACK_MS", 0)
+                patch.setattr(collector, "FALLBACK_MS", 0)
                 assert not {backlog, age} & (await scrape(node)).keys()
         assert (await scrape(node))[backlog] == 1
 

@@ -9,8 +9,8 @@ import trio
 
 import plait
 from gateways.native.server import NativeGateway
-from node.broker.keys import ChangeKeys, ExpireKeys
-from node.broker.strings import Operation, Value
+from node.broker.redis.keys import ChangeKeys, ExpireKeys
+from node.broker.redis.strings import Operation, Value
 from node.clock import monitor
 from node.coordinator.registry import coordinator_groups
 from node.node import Node

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.broker.consumer import Attachment
+from node.broker.consume.attachment import Attachment
 from node.node import Node
 from plait.wire.errors import NotLeader, PlaitError, Unavailable
 from replication.storage.store import StorageSettings

@@ -9,7 +9,7 @@ import plait
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.model.dead_letter_counts import read_counts
 from node.broker import BrokerSession
-from node.broker.exchanges import BindingInfo, ExchangeInfo
+from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from plait.worker.sources import QueueSource
 from tests.integration.test_cluster_simulated import simulate
 from tests.integration.virtual_logins import secured

@@ -9,7 +9,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import plait
-from node.broker.admin import PAGE_PARTITIONS
+from node.broker.admin.topics import PAGE_PARTITIONS
 from plait.wire.requests import ListNames
 from plait.wire.responses import Listed
 from plait.worker.sources import default_dead_letter_name

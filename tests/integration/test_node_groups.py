@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from node.broker import Broker, GroupSummary
-from node.broker.consumer_groups import GroupAssignment
+from node.broker.consume.consumer_groups import GroupAssignment
 from node.coordinator.registry import coordinator_of
 from node.node import Node
 from plait.wire.errors import (

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from node.broker import Broker
-from node.broker.consumer import Attachment
+from node.broker.consume.attachment import Attachment
 from node.node import Node
 from node.partition.actor import Partition
 from plait.wire.errors import PlaitError

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cluster.model.commands import ChangeNode, SetLiveness
-from node.broker.consumer import Attachment
+from node.broker.consume.attachment import Attachment
 from node.node import Node
 from plait.wire.errors import NotFound
 from replication.runtime.promise import Promise

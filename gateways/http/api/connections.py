@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from gateways.http.api.call import Call, Json, fields_of
 from gateways.http.api.listing import page_of
-from node.broker.lease_holders import ConsumerInfo
-from node.broker.overview_results import ConnectionInfo
+from node.broker.overview.results import ConnectionInfo, ConsumerInfo
 
 SEARCHED = ("node", "protocol", "user", "address", "client_name")
 

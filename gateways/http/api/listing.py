@@ -8,7 +8,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from gateways.http.api.call import Call, Json, Params
-from node.broker.overview_results import Stuck
+from node.broker.results import Stuck
 from plait.wire.errors import BadRequest
 
 PAGE_ITEMS_MAX = 1_000

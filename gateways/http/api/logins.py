@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest
 from node.broker import ANONYMOUS, Broker
-from node.broker.auth import Login
+from node.broker.auth.login import Login
 from plait.wire.errors import AuthenticationFailed
 from replication.runtime.environment import Clock
 

@@ -8,7 +8,7 @@ from typing import TypeVar
 import trio
 
 from gateways.http.api.call import Call, Json, fields_of
-from node.broker.overview_results import Overview
+from node.broker.overview.results import Overview
 from plait.wire.errors import NotFound, NotLeader, PlaitError, TimedOut, Unavailable
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from msgspec.structs import asdict
 from gateways.http.api.call import Call, Json, Params, fields_of
 from gateways.http.api.listing import is_stuck, page_of
 from gateways.http.api.lookup import find_row, try_detail
-from node.broker.overview_results import Overview, Subscription, total
+from node.broker.overview.results import Overview, Subscription, total
 
 
 class SubscriptionQuery(Params, frozen=True):

@@ -30,7 +30,7 @@ from gateways.sqs.sns.resources import (
     subscription_id,
 )
 from node.broker.access.fanouts import DEAD_LETTER
-from node.broker.exchanges import BindingInfo
+from node.broker.exchanges.admin import BindingInfo
 from plait.wire.errors import LimitReached, NotFound
 
 RAW = "RawMessageDelivery"

@@ -1,9 +1,10 @@
-"""A session's access to a backup's definitions and offsets, which only administrators have."""
+"""A session's access to backup and restore, which only administrators have."""
 
 from __future__ import annotations
 
 from node.broker.access.guard import GuardedService
-from node.broker.backup import Definitions, Page
+from node.broker.backup.entries import Definitions, Page
+from node.partition.exporter import ExportedPage
 from replication.runtime.promise import Promise
 
 
@@ -25,3 +26,17 @@ class SessionBackup(GuardedService):
     def restore(self, entry: bytes) -> Promise[None]:
         self._guard.require_administrator("restore a backup")
         return self._broker.backup.restore(entry)
+
+
+class SessionTransfers(GuardedService):
+    """Exports and imports partitions. Names are catalogue keys."""
+
+    def export_page(
+        self, key: str, partition: int, export_id: str, offset: int, position: int
+    ) -> Promise[ExportedPage]:
+        self._guard.require_administrator("back up messages")
+        return self._broker.transfers.export_page(key, partition, export_id, offset, position)
+
+    def import_page(self, key: str, partition: int, page: bytes, hold: bool) -> Promise[bool]:
+        self._guard.require_administrator("restore messages")
+        return self._broker.transfers.import_page(key, partition, page, hold)

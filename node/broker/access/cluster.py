@@ -7,9 +7,9 @@ from dataclasses import asdict
 from typing import Any
 
 from node.broker.access.guard import GuardedService
-from node.broker.permissions import Grant, NamespaceInfo, UserPermissions
+from node.broker.auth.permissions import Grant, NamespaceInfo, UserPermissions
+from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
-from node.broker.users import AccessKeyInfo, UserInfo
 from replication.runtime.promise import Promise
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from node.broker.access.guard import GuardedService
-from node.broker.declared_queues import QueueStatus
-from node.broker.direct_replies import Deliver
+from node.broker.admin.declared_queues import QueueStatus
+from node.broker.exchanges.direct_replies import Deliver
 from replication.runtime.promise import Promise
 
 

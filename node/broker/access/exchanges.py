@@ -8,11 +8,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
-from node.broker.access.exchange_router import existing, find_destinations, find_exchange
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.access_control import RIGHTS, Right
-from node.broker.exchange_publisher import Destinations, Plan
-from node.broker.exchanges import BindingInfo, ExchangeInfo
+from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
+from node.broker.exchanges.publisher import Destinations, Plan
+from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers

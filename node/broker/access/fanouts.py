@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import Exchange
-from node.broker.access.exchange_router import existing, find_destinations, find_exchange
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.access_control import RIGHTS, Right
+from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
 from plait.wire.builder import Headers
 from plait.wire.errors import NotFound

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any, NoReturn, TypeVar
 
 from node.broker.access.localize import localize
-from node.broker.access.namespace import Namespace
-from node.broker.access_control import RIGHTS, AccessControl, Right
-from node.broker.consumer import Attachment
+from node.broker.auth.access_control import RIGHTS, AccessControl, Right
+from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
+from node.broker.namespace import Namespace
 from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
 from plait.wire.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from node.broker.access.namespace import Namespace
-from node.broker.consumer_groups import GroupAssignment
+from node.broker.consume.consumer_groups import GroupAssignment
+from node.broker.namespace import Namespace
 from node.broker.results import (
     GroupInfo,
     GroupSummary,

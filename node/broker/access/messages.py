@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.consumer import Attachment
-from node.broker.consumers import ConsumerOptions
+from node.broker.access.lease_holders import LeaseHolders
+from node.broker.consume.attachment import Attachment
+from node.broker.consume.consumers import ConsumerOptions
+from node.broker.consume.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.facade import Broker
-from node.broker.lease_holders import LeaseHolders
-from node.broker.receiver import ReceivedRecords, ReceiveOptions
 from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun

@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from node.broker.access.guard import GuardedService
-from node.broker.access_control import RIGHTS
-from node.broker.overview_results import ConnectionInfo, Destination, Overview, Stuck
+from node.broker.auth.access_control import RIGHTS
+from node.broker.overview.results import ConnectionInfo, Destination, Overview
+from node.broker.results import Stuck
 from node.monitoring.totals import in_slices
 from replication.runtime.promise import Promise, spawn
 

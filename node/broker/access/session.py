@@ -3,31 +3,28 @@
 from __future__ import annotations
 
 from cluster.auth.principal import Principal
-from node.broker.access.backup import SessionBackup
-from node.broker.access.classic_groups import SessionClassicGroups
+from node.broker.access.backup import SessionBackup, SessionTransfers
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
+from node.broker.access.consumer_groups import SessionGroups, SessionOffsets
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.fanouts import SessionFanouts
-from node.broker.access.groups import SessionGroups, SessionOffsets
 from node.broker.access.guard import Guard
-from node.broker.access.kafka_groups import SessionKafkaGroups
-from node.broker.access.keys import SessionKeys
+from node.broker.access.kafka.classic_groups import SessionClassicGroups
+from node.broker.access.kafka.consumer_groups import SessionKafkaGroups
+from node.broker.access.kafka.topic_logs import SessionLogs
+from node.broker.access.kafka.transactional_producers import SessionProducers
+from node.broker.access.lease_holders import LeaseHolders
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
-from node.broker.access.namespace import Namespace
 from node.broker.access.overview import SessionOverview
-from node.broker.access.partition_transfer import SessionTransfers
-from node.broker.access.pubsub import SessionPubSub
-from node.broker.access.stream_admin import SessionStreamAdmin
-from node.broker.access.stream_groups import SessionStreamGroups
-from node.broker.access.streams import SessionStreams
-from node.broker.access.topic_logs import SessionLogs
+from node.broker.access.redis.keys import SessionKeys
+from node.broker.access.redis.pubsub import SessionPubSub
+from node.broker.access.redis.streams import SessionStreamAdmin, SessionStreamGroups, SessionStreams
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
 from node.broker.access.topology import SessionTopology
-from node.broker.access.transactional_producers import SessionProducers
 from node.broker.access.transactions import SessionTransactions
 from node.broker.facade import Broker
-from node.broker.lease_holders import LeaseHolders
+from node.broker.namespace import Namespace
 
 
 class BrokerSession:

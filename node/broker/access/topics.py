@@ -9,17 +9,19 @@ from msgspec import convert
 from cluster.catalogue.topics import Expected
 from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
-from node.broker.access.dead_letter_exchanges import exchange_key
-from node.broker.access.dead_letter_router import exchange_leads_to
+from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.access_control import RIGHTS
-from node.broker.filtered_fetch import FetchFrom
+from node.broker.auth.access_control import RIGHTS
+from node.broker.consume.filtered_fetch import FetchFrom
+from node.broker.consume.subscriptions import describe_subscription
+from node.broker.exchanges.dead_letter_router import exchange_leads_to
+from node.broker.namespace import EXCHANGE_NAMESPACE
 from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo
-from node.broker.subscriptions import describe_subscription
 from node.coordinator.seek_watchers import Position
 from node.partition.fetch import Fetched
 from node.state.redrive import RedriveSpec
 from plait.wire.filters import Filter
+from plait.wire.names import ESCAPE
 from plait.wire.reply_queues import REPLY_QUEUE_SETTINGS, reply_queue_owner
 from replication.runtime.promise import Promise, resolved
 
@@ -186,7 +188,7 @@ class SessionSubscriptions(GuardedService):
 
 
 def _may_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> bool:
-    exchange = exchange_key(guard, source, settings)
+    exchange = _exchange_key(guard, source, settings)
     if exchange is not None and not (guard.may(source, "read") and guard.is_granted(exchange, "write")):
         return False
     target = settings.get("dead_letter")
@@ -197,7 +199,26 @@ def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) ->
     """Dead-lettering copies messages, so it needs read on the source and write on the target."""
     if not _may_dead_letter(guard, source, settings):
         guard.require("read", source)
-        exchange = exchange_key(guard, source, settings)
+        exchange = _exchange_key(guard, source, settings)
         if exchange is not None and not guard.is_granted(exchange, "write"):
             guard.refuse(f"write permission on exchange {guard.names.owner(exchange)[1]!r:.300}")
         guard.require("write", settings["dead_letter"])
+
+
+def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | None:
+    """Return the permission key of the exchange that `settings` make `source` write to, or None if they do not.
+
+    As in RabbitMQ, setting a dead-letter exchange needs write permission on it.
+    """
+    if settings.get("dead_letter_exchange") is None and "dead_letter_routing_key" not in settings:
+        return None
+    topic = guard.catalogue.topic(source)
+    current = topic and topic.settings
+    exchange = settings.get("dead_letter_exchange", getattr(current, "dead_letter_exchange", None) or "")
+    if not isinstance(exchange, str):
+        return None
+    name = exchange or DEFAULT_EXCHANGE_ALIAS
+    unregistered = settings.get(EXCHANGE_NAMESPACE, getattr(current, EXCHANGE_NAMESPACE, None))
+    if namespace := guard.names.owner(source)[0] or unregistered:
+        return f"{namespace}.{name}"
+    return name if guard.names.owner(name) == ("", name) else ESCAPE + name

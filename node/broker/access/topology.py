@@ -11,7 +11,7 @@ from cluster.model.names import check_topic_name
 from cluster.model.topic_settings import Kind, Settings, settings_from
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
-from node.broker.access_control import RIGHTS, Right
+from node.broker.auth.access_control import RIGHTS, Right
 from node.broker.topology import Endpoint
 from replication.runtime.promise import Promise
 

@@ -6,7 +6,7 @@ import pytest
 
 from cluster.auth.principal import Principal
 from node.broker import BrokerSession, ProducerEpoch, TransactionKey
-from node.broker.transactional_producers import Committer
+from node.broker.kafka.transactional_producers import Committer
 from node.coordinator.group_offsets import GroupOffset
 from plait import PermissionDenied
 from tests.integration.virtual_logins import secured

@@ -8,7 +8,7 @@ import pytest
 import trio
 from redis.exceptions import ResponseError
 
-from node.broker.strings import Operation, Value
+from node.broker.redis.strings import Operation, Value
 from node.node import Node, NodeSettings
 from plait.cli.main import main
 from plait.wire.errors import StorageFull

@@ -7,9 +7,9 @@ from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING
 
-from node.broker.classic_groups import Assignment, Caller, MemberProfile
 from node.broker.facade import Broker
-from node.broker.kafka_groups import GroupOffset, Heartbeat
+from node.broker.kafka.classic_groups import Assignment, Caller, MemberProfile
+from node.broker.kafka.consumer_groups import GroupOffset, Heartbeat
 from plait.wire.errors import PlaitError, StaleGeneration
 from tests.sim.cluster.gateways.workload import Client, Workload, surely, until
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from node.broker.exchange_publisher import is_queue_full
+from node.broker.exchanges.publisher import is_queue_full
 from node.partition.publish import Published
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import Closed, PlaitError

@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from node.broker.facade import Broker
-from node.broker.stream_groups import Claim, Delivery, GroupRead, StreamGroupHandle
-from node.broker.streams import Append
+from node.broker.redis.stream_groups import Claim, Delivery, GroupRead, StreamGroupHandle
+from node.broker.redis.streams import Append
 from plait.wire.errors import PlaitError
 from tests.sim.cluster.gateways.workload import Client, Workload, surely, until
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from node.broker.exchange_publisher import Destinations
+from node.broker.exchanges.publisher import Destinations
 from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.builder import Headers

@@ -15,7 +15,7 @@ from gateways.native.handlers.table import HANDLERS
 from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session
 from node.broker import TopicInfo
-from node.broker.access_control import AccessControl
+from node.broker.auth.access_control import AccessControl
 from plait.wire import responses
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.declaration import Request

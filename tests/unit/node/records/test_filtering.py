@@ -7,8 +7,8 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.broker import filtered_fetch
-from node.broker.filtered_fetch import fetch_filtered
+from node.broker.consume import filtered_fetch
+from node.broker.consume.filtered_fetch import fetch_filtered
 from node.partition.fetch import Fetched
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.filtering import SLICE_RECORDS, ScanPacer, filter_batch, matcher_of, unmatched_ranges

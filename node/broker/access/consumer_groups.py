@@ -1,0 +1,83 @@
+"""A session's committed offsets and consumer groups. The broker's parts document the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from node.broker.access.guard import GuardedService
+from node.broker.consume.consumer_groups import GroupAssignment
+from node.broker.results import GroupInfo, GroupSummary
+from replication.runtime.promise import Promise
+
+
+class SessionOffsets(GuardedService):
+    def commit(
+        self, subscription: str, name: str, positions: Sequence[tuple[int, int]], seek_epoch: int
+    ) -> Promise[None]:
+        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        return self._broker.offsets.commit(subscription, key, positions, seek_epoch)
+
+    def committed(self, subscription: str, name: str) -> Promise[list[tuple[int, int]]]:
+        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        return self._broker.offsets.committed(subscription, key)
+
+
+class SessionGroups(GuardedService):
+    """A member is known by its random id, which only users who may read all the group's topics can look up."""
+
+    def join(
+        self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
+    ) -> Promise[GroupAssignment]:
+        keys = [self._guard.key("read", name) for name in topics]
+        return self._checked(self._broker.groups.join(self._key(group), member, client, keys, session_ms))
+
+    def heartbeat(
+        self, group: str, member: str, acknowledged: int, known: int, wait_ms: int
+    ) -> Promise[GroupAssignment]:
+        return self._checked(self._broker.groups.heartbeat(self._key(group), member, acknowledged, known, wait_ms))
+
+    def leave(self, group: str, member: str) -> Promise[None]:
+        return self._broker.groups.leave(self._key(group), member)
+
+    def commit(
+        self,
+        group: str,
+        member: str,
+        generation: int,
+        name: str,
+        positions: Sequence[tuple[int, int]],
+        seek_epoch: int,
+    ) -> Promise[None]:
+        key = self._guard.key("read", name)
+        return self._broker.groups.commit(self._key(group), member, generation, key, positions, seek_epoch)
+
+    def names(self) -> Promise[list[GroupSummary]]:
+        guard = self._guard
+        guard.require_login()
+
+        def is_visible(group: GroupSummary) -> bool:
+            is_shared = guard.names.has(group.name) and guard.may_share("read", group.name)
+            return is_shared and all(guard.may(topic, "read") for topic in group.topics)
+
+        return guard.localized(self._broker.groups.names().map(lambda found: [*filter(is_visible, found)]))
+
+    def describe(self, group: str) -> Promise[GroupInfo]:
+        def check(found: GroupInfo) -> GroupInfo:
+            if not self._guard.unrestricted and not all(self._guard.may(t.name, "read") for t in found.topics):
+                self._guard.refuse(f"read permission on every topic of group {group!r}")
+            return found
+
+        return self._guard.localized(self._broker.groups.describe(self._key(group)).map(check))
+
+    def _key(self, group: str) -> str:
+        return self._guard.shared_key("read", "group", group)
+
+    def _checked(self, promise: Promise[GroupAssignment]) -> Promise[GroupAssignment]:
+        """Fail a member that is assigned a topic which it may no longer read, so that it gives up the topic."""
+
+        def check(assigned: GroupAssignment) -> GroupAssignment:
+            for key in assigned.partitions:
+                self._guard.require("read", key)
+            return assigned
+
+        return self._guard.localized(promise.map(check))

@@ -1,0 +1,1 @@
+"""A session's access to `node/broker/kafka/`."""

@@ -1,0 +1,118 @@
+"""A session's Kafka offsets and KIP-848 groups. `KafkaGroups` documents the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from cluster.consumer_groups.heartbeats import Heartbeat, MemberStatus
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.facade import Broker
+from node.coordinator.group_offsets import FetchedOffsets, GroupOffset
+from node.rpc.kafka_groups import GroupDescription
+from plait.wire.errors import BadRequest, NotFound, PermissionDenied
+from replication.runtime.promise import Promise
+
+REGEX_CHARACTERS_MAX = 2_000
+REGEX_MEMORY_BYTES_MAX = 256 * 1024
+
+
+class SessionKafkaGroups(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
+        self._last_match: tuple[object, list[tuple[int, int]]] = (None, [])
+
+    def require_topic(self, topic_id: int) -> str:
+        """Return the key of a topic that the user may read. Raises NotFound or PermissionDenied."""
+        topic = self._guard.catalogue.topic_by_id(topic_id)
+        if topic is None or topic.kind != "topic":
+            raise NotFound("offsets belong to topics, and this is a queue or a deleted topic; nothing was done")
+        self._guard.require("read", topic.name)
+        return topic.name
+
+    def commit(
+        self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
+    ) -> Promise[None]:
+        for topic_id in {each.topic_id for each in offsets}:
+            self.require_topic(topic_id)
+        return self._broker.kafka_groups.commit(self._key(group), member, generation, instance_id, offsets)
+
+    def fetch(self, group: str, topic_ids: list[int] | None) -> Promise[FetchedOffsets]:
+        """Leaves out the topics that the user may not read, or that this node does not know."""
+
+        def readable(found: FetchedOffsets) -> FetchedOffsets:
+            topics = set(filter(self._may_read, {each.topic_id for each in found.offsets}))
+            return FetchedOffsets(
+                [each for each in found.offsets if each.topic_id in topics],
+                [each for each in found.unstable if self._may_read(each[0])],
+            )
+
+        return self._broker.kafka_groups.fetch(self._key(group), topic_ids).map(readable)
+
+    def delete(self, group: str, partitions: dict[int, list[int]]) -> Promise[list[int]]:
+        topics = [(topic_id, self.require_topic(topic_id), numbers) for topic_id, numbers in partitions.items()]
+        return self._broker.kafka_groups.delete(self._key(group), topics)
+
+    def heartbeat(self, heartbeat: Heartbeat) -> Promise[MemberStatus]:
+        """Rejects with PermissionDenied and the reason "topic" if the user may not read a subscribed name."""
+        return self._broker.kafka_groups.heartbeat(
+            replace(heartbeat, group=self._key(heartbeat.group)), self._match
+        )
+
+    def describe(self, group: str) -> Promise[GroupDescription | None]:
+        def check(found: GroupDescription | None) -> GroupDescription | None:
+            topics = {topic for member in found.members for topic in member.topic_ids} if found else set()
+            if not self._guard.unrestricted and not all(map(self._may_read, topics)):
+                self._guard.refuse(f"read permission on every topic of group {group!r}")
+            return found
+
+        return self._broker.kafka_groups.describe(self._key(group)).map(check)
+
+    def _key(self, group: str) -> str:
+        return self._guard.shared_key("read", "group", group)
+
+    def _may_read(self, topic_id: int) -> bool:
+        topic = self._guard.catalogue.topic_by_id(topic_id)
+        return topic is not None and self._guard.may(topic.name, "read")
+
+    def _match(self, names: list[str], regex: str) -> list[tuple[int, int]]:
+        """A regex matches only the topics that the user may read."""
+        guard, catalogue = self._guard, self._guard.catalogue
+        arguments = (catalogue.version, names, regex)
+        if self._last_match[0] != arguments:
+            try:
+                topics = [catalogue.topic(guard.key("read", name)) for name in names]
+            except PermissionDenied as error:
+                raise PermissionDenied(error.message, reason="topic") from None
+            if regex:
+                matches = _compile(regex)
+                topics += (
+                    topic
+                    for topic in catalogue.topics("topic")
+                    if guard.names.has(topic.name)
+                    and matches(guard.names.unqualify(topic.name))
+                    and guard.may(topic.name, "read")
+                )
+            streams = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
+            self._last_match = arguments, sorted({(topic.topic_id, len(topic.groups)) for topic in streams})
+        return self._last_match[1]
+
+
+def _compile(regex: str) -> Callable[[str], object]:
+    """Compile with RE2, as Kafka does. Its time is linear, so a client's pattern cannot block the node."""
+    import re2  # only regex subscriptions need it
+
+    if len(regex) > REGEX_CHARACTERS_MAX:
+        raise BadRequest(
+            f"the regular expression has {len(regex):,} characters; use at most {REGEX_CHARACTERS_MAX:,}",
+            reason="regex",
+        )
+    options = re2.Options()
+    options.max_mem, options.log_errors, options.never_capture = REGEX_MEMORY_BYTES_MAX, False, True
+    try:
+        matches: Callable[[str], object] = re2.compile(regex, options).fullmatch
+    except re2.error as error:
+        cause = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error
+        raise BadRequest(f"{regex!r:.100} is not a valid RE2 expression: {cause}", reason="regex") from None
+    return matches

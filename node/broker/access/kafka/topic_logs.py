@@ -1,0 +1,37 @@
+"""A session's access to topic partitions as logs. `TopicLogs` documents the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from node.broker.access.guard import GuardedService
+from node.broker.kafka.topic_logs import FetchOptions, PartitionFetch
+from node.partition.fetch import Located
+from plait.wire.errors import PlaitError
+from replication.runtime.promise import Promise
+
+
+class SessionLogs(GuardedService):
+    async def fetch_many(self, fetches: Sequence[PartitionFetch], options: FetchOptions) -> None:
+        """Replaces each fetch's name with its key."""
+        names = [fetch.name for fetch in fetches]
+        self._authorize(fetches, names)
+        await self._broker.logs.fetch_many(fetches, options)
+        self._authorize(fetches, names)  # the permission may have been revoked during the wait
+
+    def locate(self, name: str, partition: int, at: str | int, uncommitted: bool) -> Promise[Located]:
+        key = self._guard.visible_key(name)
+        return self._broker.logs.locate(key, partition, at, uncommitted)
+
+    def delete_records(self, name: str, partition: int, before: int | None) -> Promise[int]:
+        key = self._guard.key("configure", name)
+        self._guard.log("delete records", key, partition=partition, before=before)
+        return self._broker.logs.delete_records(key, partition, before)
+
+    def _authorize(self, fetches: Sequence[PartitionFetch], names: Sequence[str]) -> None:
+        for fetch, name in zip(fetches, names, strict=True):
+            if not isinstance(fetch.result, Exception):
+                try:
+                    fetch.name = self._guard.key("read", name)
+                except PlaitError as error:
+                    fetch.result = error.with_traceback(None)

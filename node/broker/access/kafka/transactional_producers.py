@@ -1,0 +1,85 @@
+"""A session's Kafka transactions. `TransactionalProducers` documents the operations.
+
+A transactional id belongs to the user who initialized it, also between transactions. Another user needs write
+permission on the id to see, use or fence it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from cluster.transactions.table import ProducerEpoch
+from node.broker.access.guard import GuardedService
+from node.broker.kafka.transactional_producers import Committer, PartitionProducer, ProducerStatus
+from node.broker.transactions import TransactionKey
+from node.coordinator.group_offsets import GroupOffset
+
+
+class SessionProducers(GuardedService):
+    async def init(self, name: str, timeout_ms: int, held: ProducerEpoch) -> ProducerEpoch:
+        return await self._broker.producers.init(self._name(name), timeout_ms, held, self._guard.user)
+
+    async def add_partitions(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
+        added = [(self._guard.key("write", name), number) for name, number in partitions]
+        await self._broker.producers.add_partitions(self._key(key), added)
+
+    async def add_group(self, key: TransactionKey, group: str) -> None:
+        """Needs no right on the group, because `commit` checks each topic."""
+        await self._broker.producers.add_group(self._key(key), self._guard.names.qualify(group))
+
+    async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
+        """The id's owner is unknown on the group's coordinator. A reader could commit these offsets anyway."""
+        guard = self._guard
+        name = guard.shared_key("write", "transaction", key.name)
+        for topic_id in {each.topic_id for each in offsets}:
+            topic = guard.catalogue.topic_by_id(topic_id)
+            if topic is None:
+                guard.refuse(f"read permission on the topic with id {topic_id}")
+            guard.require("read", topic.name)
+        committer = replace(committer, group=guard.names.qualify(committer.group))
+        await self._broker.producers.commit(replace(key, name=name), committer, offsets)
+
+    async def end(self, key: TransactionKey, committed: bool) -> None:
+        await self._broker.producers.end(self._key(key), committed)
+
+    def describe(self, name: str) -> ProducerStatus | None:
+        found = self._broker.producers.describe(self._guard.shared_key("write", "transaction", name))
+        if found is None:
+            return None
+        self._require(found.name, found.user)
+        return self._localize(found)
+
+    def led_here(self) -> list[ProducerStatus]:
+        self._guard.require_login()
+        return [
+            self._localize(each)
+            for each in self._broker.producers.led_here()
+            if self._guard.names.has(each.name) and self._may_use(each.name, each.user)
+        ]
+
+    def of_partition(self, name: str, number: int) -> list[PartitionProducer]:
+        return self._broker.producers.of_partition(self._guard.key("read", name), number)
+
+    def _key(self, key: TransactionKey) -> TransactionKey:
+        return replace(key, name=self._name(key.name))
+
+    def _name(self, name: str) -> str:
+        key = self._guard.shared_key("write", "transaction", name)
+        if not self._guard.unrestricted and (owner := self._broker.producers.owner(key)) is not None:
+            self._require(key, owner)
+        return key
+
+    def _require(self, key: str, owner: str) -> None:
+        if not self._may_use(key, owner):
+            name = self._guard.names.unqualify(key)
+            self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
+
+    def _may_use(self, key: str, owner: str) -> bool:
+        guard = self._guard
+        return (owner == guard.user and guard.may_share("write", key)) or guard.is_granted(key, "write")
+
+    def _localize(self, found: ProducerStatus) -> ProducerStatus:
+        short = self._guard.names.unqualify
+        partitions = [(short(name), number) for name, number in found.partitions]
+        return replace(found, name=short(found.name), partitions=partitions)

@@ -1,0 +1,99 @@
+"""A session's Redis keys. `node/broker/redis/keys.py` and `strings.py` document the operations.
+
+Strings need the read and write permissions of their names. Creating, deleting or expiring a topic needs configure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from cluster.catalogue.keys import KeyOutcome
+from cluster.model.key_commands import ChangeKeys
+from node.broker.access.guard import GuardedService
+from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.redis.keys import KeyState
+from node.strings.operations import Operation, Outcomes
+from replication.runtime.promise import Promise, spawn
+
+
+class SessionKeys(GuardedService):
+    async def refresh(self) -> None:
+        self._guard.require_login()
+        await self._broker.keys.refresh()
+
+    async def wait_for_change(self) -> None:
+        await self._broker.keys.changed.wait()
+
+    def peek(self, name: str) -> KeyState | None:
+        """Look up a topic or queue on which the user has any right."""
+        return self._broker.keys.peek(self._guard.visible_key(name))
+
+    def topics_from(self, topic_id: int) -> Iterator[tuple[str, KeyState]]:
+        """Iterate over the topics on which the user has any right, in id order. The caller may pause."""
+        guard = self._guard
+        guard.require_login()
+        for topic in self._broker.keys.topics_from(topic_id):
+            is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, *RIGHTS)
+            if is_visible and (state := self._broker.keys.peek(topic.name)):
+                yield guard.names.unqualify(topic.name), state
+
+    @property
+    def is_unrestricted(self) -> bool:
+        return self._guard.unrestricted
+
+    def check(self, operation: Operation) -> None:
+        """Raise the PlaitError with which `run` refuses an operation on strings."""
+        guard, action = self._guard, operation.action
+        reads = (
+            action in ("get", "add", "add_float") or operation.wants_previous or "equal" in operation.conditions
+        )
+        for name in () if guard.unrestricted else operation.names:
+            key = guard.visible_key(name) if action == "stat" else guard.names.qualify(name)
+            if action not in ("get", "stat"):
+                guard.require("write", key)
+            if reads:
+                guard.require("read", key)
+        self._broker.strings.check(operation)
+
+    async def run(self, operations: Sequence[Operation]) -> Outcomes:
+        for each in operations:
+            self.check(each)
+        return await self._broker.strings.run(operations)
+
+    async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
+        """List one page of the strings on which the user has any right."""
+        guard = self._guard
+        guard.require_login()
+        cursor, names = await self._broker.strings.scan(cursor, count)
+        return cursor, [name for name in names if guard.is_granted(guard.names.qualify(name), *RIGHTS)]
+
+    async def count(self, database: int) -> int:
+        self._guard.require_administrator("count all strings")
+        return await self._broker.strings.count(database)
+
+    def require(self, right: Right, name: str) -> None:
+        """Raise PermissionDenied unless the user has `right`, so that a command can check all its keys first."""
+        self._guard.key(right, name)
+
+    def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
+        key = self._guard.key("configure", name)
+        self._guard.log("create topic", key)
+        return self._broker.keys.create_topic(key, settings)
+
+    def delete_topic(self, name: str, topic_id: int) -> Promise[bool]:
+        key = self._guard.key("configure", name)
+        topic = self._guard.catalogue.topic(key)
+        if topic is None or topic.topic_id != topic_id:
+            refreshed = spawn(self._broker.tasks, "broker/keys-refresh", self.refresh())
+            return refreshed.map(lambda _: False)  # waits until the other nodes know too
+        self._guard.log("delete", key)
+        return self._broker.keys.delete_topic(topic)
+
+    def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
+        """Change a topic's deadline."""
+        assert command.topic_id, "strings are changed with `run`"
+        key = self._guard.key("configure", command.names[0])
+        self._guard.log("change expiry", key)
+        return self._broker.keys.change(replace(command, names=[key]))

@@ -1,0 +1,97 @@
+"""Permission checks for pub/sub. A channel needs the same rights as a topic of that name."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.auth.access_control import RIGHTS
+from node.broker.facade import Broker
+from node.broker.redis.glob import compile_glob
+from node.broker.redis.pubsub import Deliver, SubscriptionKind, check_name
+from plait.wire.errors import LimitReached
+from replication.runtime.promise import Promise
+
+SUBSCRIPTIONS_MAX = 1_000_000
+"""Maximum subscriptions of each kind that one client may have."""
+
+
+class SessionPubSub(GuardedService):
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
+        self._client: Deliver | None = None
+        self.subscriptions: dict[SubscriptionKind, dict[bytes, None]] = {kind: {} for kind in SubscriptionKind}
+        """The client's subscriptions, oldest first. Read-only."""
+
+    def subscribe(self, kind: SubscriptionKind, names: Sequence[bytes], deliver: Deliver) -> list[int]:
+        """Subscribe to all names, or to none if one is refused. Return the count of this kind after each.
+
+        `deliver` gets the messages of all the session's subscriptions, from the channels that the user may read.
+        """
+        for name in names:
+            check_name(name)
+            if kind is SubscriptionKind.PATTERN:
+                self._guard.shared_key("read", "pattern", _text(name))
+            else:
+                self._guard.require("read", self._key(name))
+        own = self.subscriptions[kind]
+        added = {name for name in names if name not in own}
+        if len(own) + len(added) > SUBSCRIPTIONS_MAX:
+            raise LimitReached(
+                f"a connection may have {SUBSCRIPTIONS_MAX} subscriptions; use a pattern or unsubscribe",
+                reason="pubsub_subscriptions",
+            )
+        self._client = deliver
+        counts = []
+        try:
+            for name in names:
+                self._broker.pubsub.subscribe(self._guard.names.name, kind, name, self._deliver)
+                own[name] = None
+                counts.append(len(own))
+        except LimitReached:
+            for name in added:
+                self.unsubscribe(kind, name)
+            raise
+        return counts
+
+    def unsubscribe(self, kind: SubscriptionKind, name: bytes) -> None:
+        if name in self.subscriptions[kind]:
+            del self.subscriptions[kind][name]
+            self._broker.pubsub.unsubscribe(self._guard.names.name, kind, name, self._deliver)
+
+    def unsubscribe_all(self) -> None:
+        for kind, names in self.subscriptions.items():
+            for name in list(names):
+                self.unsubscribe(kind, name)
+
+    def publish(self, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
+        check_name(channel)
+        self._guard.require("write", self._key(channel))
+        return self._broker.pubsub.publish(self._guard.names.name, kind, channel, message)
+
+    def channels(self, kind: SubscriptionKind, pattern: bytes) -> Promise[list[bytes]]:
+        """List the channels with subscribers that match a pattern and on which the user has a right."""
+        check_name(pattern)
+        matches = compile_glob(pattern).fullmatch
+        return self.count(kind, None).map(lambda counts: sorted(filter(matches, counts)))
+
+    def count(self, kind: SubscriptionKind, names: Sequence[bytes] | None) -> Promise[Counter[bytes]]:
+        """Count subscribers by name, leaving out the names on which the user has no right."""
+        self._guard.require_login()
+        return self._broker.pubsub.count(self._guard.names.name, kind, names).map(
+            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *RIGHTS)})
+        )
+
+    def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
+        """Check each message, because a pattern can match any channel and a permission can be revoked."""
+        if self._client is None or not (self._guard.unrestricted or self._guard.may(self._key(channel), "read")):
+            return False
+        return self._client(kind, name, channel, message)
+
+    def _key(self, channel: bytes) -> str:
+        return self._guard.names.qualify(_text(channel)) or self._guard.names.prefix
+
+
+def _text(name: bytes) -> str:
+    return name.decode(errors="backslashreplace")

@@ -1,0 +1,86 @@
+"""A session's access to topics as Redis streams. node/rpc/streams.py documents the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from node.broker.access.guard import GuardedService
+from node.broker.redis.stream_groups import GroupsInfo, StreamGroupHandle
+from node.broker.redis.streams import Append, Page, StreamInfo, Trim, may_exhaust_ids
+from node.rpc.stream_idempotence import ConfigureIdempotenceRpc, DescribeIdempotenceRpc
+from node.rpc.stream_references import DeleteReferencedRpc
+from node.rpc.streams import DeleteEntriesRpc, DescribeStreamRpc, ReadStreamRpc, SetStreamIdRpc, TrimStreamRpc
+from node.state.handlers.stream_references import STEP_ENTRIES
+from node.state.handlers.stream_references import Outcome as Outcome
+from node.state.handlers.stream_references import References as References
+from node.state.stream_idempotence import DURATION_S_MAX as DURATION_S_MAX
+from node.state.stream_idempotence import SIZE_MAX as SIZE_MAX
+from node.state.stream_idempotence import IdempotenceInfo
+from replication.runtime.promise import Promise
+
+
+class SessionStreams(GuardedService):
+    """Removing entries or using up the IDs needs the configure permission, like deleting a topic's records."""
+
+    def append(self, name: str, append: Append) -> Promise[int]:
+        if append.trim is not None or may_exhaust_ids(append.id):
+            self._guard.key("configure", name)
+        return self._broker.streams.append(self._guard.key("write", name), append)
+
+    def read(
+        self, name: str, first_id: int, last_id: int, count: int, reverse: bool = False, wait_ms: int = 0
+    ) -> Promise[Page]:
+        def authorize(page: Page) -> Page:
+            self._guard.key("read", name)  # the permission may have been revoked during the wait
+            return page
+
+        request = ReadStreamRpc(first_id, last_id, count, reverse, wait_ms)
+        page = self._broker.streams.call(self._guard.key("read", name), request)
+        return page.map(authorize) if wait_ms else page
+
+    def describe(self, name: str, with_entries: bool = True) -> Promise[StreamInfo]:
+        key = self._guard.key("read", name) if with_entries else self._guard.visible_key(name)
+        return self._broker.streams.call(key, DescribeStreamRpc(with_entries))
+
+    def delete(self, name: str, ids: Sequence[int]) -> Promise[int]:
+        return self._broker.streams.call(self._guard.key("configure", name), DeleteEntriesRpc(ids))
+
+    def trim(self, name: str, trim: Trim) -> Promise[int]:
+        return self._broker.streams.call(self._guard.key("configure", name), TrimStreamRpc(trim))
+
+    def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
+        request = SetStreamIdRpc(last_id, entries_added, max_deleted_id)
+        return self._broker.streams.set_id(self._guard.key("configure", name), request)
+
+
+class SessionStreamGroups(GuardedService):
+    """The consumer groups of streams, which need read permission on the stream."""
+
+    def open(self, name: str, group: bytes) -> StreamGroupHandle:
+        """Each request of the handle checks the permission."""
+        return self._broker.stream_groups.open(lambda: self._guard.key("read", name), group)
+
+    async def describe(self, name: str) -> GroupsInfo:
+        return await self._broker.stream_groups.describe(self._guard.key("read", name))
+
+
+class SessionStreamAdmin(GuardedService):
+    """The idempotence settings of streams, and deletes that take account of their groups."""
+
+    async def delete(self, name: str, ids: Sequence[int], ref: References, group: bytes | None) -> list[int]:
+        """Delete entries, after acknowledging them in `group` if it is given. Return an Outcome for each."""
+        if group is not None:
+            self._guard.key("read", name)
+        key, outcomes = self._guard.key("configure", name), []
+        for at in range(0, len(ids), STEP_ENTRIES):
+            request_id = self._broker.stream_groups.next_request()
+            request = DeleteReferencedRpc(request_id, int(ref), group, ids[at : at + STEP_ENTRIES])
+            outcomes += await self._broker.streams.call(key, request).wait()
+        return outcomes
+
+    def configure_idempotence(self, name: str, duration_s: int | None, max_size: int | None) -> Promise[None]:
+        request = ConfigureIdempotenceRpc(duration_s, max_size)
+        return self._broker.streams.call(self._guard.key("configure", name), request)
+
+    def describe_idempotence(self, name: str) -> Promise[IdempotenceInfo]:
+        return self._broker.streams.call(self._guard.key("read", name), DescribeIdempotenceRpc())

@@ -1,0 +1,1 @@
+"""Administration of topics, queues and the cluster."""

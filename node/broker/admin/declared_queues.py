@@ -1,0 +1,108 @@
+"""Queue lookup with current counts, and conditional deletion, for protocols whose clients declare queues."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.topic_settings import QueueSettings, settings_to_mapping
+from node.broker.admin.topics import TopicAdmin
+from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.rpc.partition import IdempotentCommandRpc
+from node.rpc.queues import QueueCountsRpc
+from node.state.handlers import usage
+from plait.wire.errors import InUse, NotFound, Unavailable
+
+DELETION_WAIT_MS = 10_000
+"""How long a lookup waits for the automatic deletion of a queue to finish."""
+DELETION_POLL_MS = 5
+"""The first interval between checks for that. It doubles up to DELETION_POLL_MS_MAX."""
+DELETION_POLL_MS_MAX = 250
+
+
+@dataclass(frozen=True, slots=True)
+class QueueStatus:
+    """A queue or topic with its current counts."""
+
+    id: int
+    kind: str
+    settings: dict[str, Any]
+    ready: int
+    """Messages that are not leased. For a topic, all retained records."""
+    consumers: int
+    leased: int = 0
+    delayed: int = 0
+    """The part of `ready` that waits for a delay to end."""
+    dead_letters: int = 0
+    """Messages that wait to move to the dead-letter queue. They are not part of `ready`."""
+
+
+class DeclaredQueues(BrokerService):
+    """Looks up and deletes queues and topics on behalf of a connection (`Broker.declared`)."""
+
+    def __init__(self, context: BrokerContext, admin: TopicAdmin, exclusives: ExclusiveQueues) -> None:
+        super().__init__(context)
+        self._admin = admin
+        self._exclusives = exclusives
+
+    @spawned("queue-status")
+    async def status(self, name: str, client: str, touch: bool) -> QueueStatus | None:
+        """Return the current status, or None if the name is free. `touch` restarts the queue's expiry period.
+
+        Waits for an automatic deletion that has begun. Rejects with InUse for another client's exclusive queue.
+        """
+        clock, pause_ms = self._clock, DELETION_POLL_MS
+        until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        while clock.monotonic_ns() < until_ns:
+            await self._metadata.read_barrier()
+            topic = self._catalogue.topic(name)
+            if topic is None or topic.internal:
+                return None
+            owner = topic.settings.exclusive if isinstance(topic.settings, QueueSettings) else None
+            if owner is None or owner == self._exclusives.owner_id(client):
+                with suppress(NotFound):
+                    if (status := await self._count(topic, touch)) is not None:
+                        return status
+            elif not self._exclusives.is_closing(owner):
+                raise InUse(f"{name} is an exclusive queue that belongs to another connection")
+            await clock.sleep_ms(pause_ms)
+            pause_ms = min(2 * pause_ms, DELETION_POLL_MS_MAX)
+        raise Unavailable(f"{name} is still being deleted; nothing was done; try again")
+
+    @spawned("queue-delete")
+    async def delete(self, name: str, topic_id: int, if_empty: bool) -> bool:
+        """Delete a queue if it still exists. Resolves with False if `if_empty` is set and it has ready messages.
+
+        Only the first partition decides that, so check the `status` of a queue with several partitions first.
+        """
+        topic = self._catalogue.topic_by_id(topic_id)
+        if topic is None or topic.name != name:
+            return True
+        with suppress(NotFound):  # a queue that is marked for deletion also deletes itself
+            if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
+                return False
+            await self._admin.delete(name, topic_id).wait()
+        return True
+
+    async def _count(self, topic: Topic, touch: bool) -> QueueStatus | None:
+        """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
+        pending = [self._rpc.call(group, QueueCountsRpc()) for group in topic.groups]
+        counts = [await each.wait() for each in pending]
+        if counts[0].ending:
+            return None
+        expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
+        if touch and expires and not await self._apply(topic, usage.touch()):
+            return None
+        ready, consumers = sum(each.ready for each in counts), max(each.consumers for each in counts)
+        leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
+        settings = settings_to_mapping(topic.settings)
+        dead_letters = sum(each.dead_letters for each in counts)
+        return QueueStatus(topic.topic_id, topic.kind, settings, ready, consumers, leased, delayed, dead_letters)
+
+    async def _apply(self, topic: Topic, command: list[Any]) -> bool:
+        return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())

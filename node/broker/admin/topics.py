@@ -1,0 +1,261 @@
+"""Topic and queue administration: create, describe, resize, configure, list and delete."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from msgspec import UNSET, convert
+
+from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
+from cluster.catalogue.topics import Expected, Topic
+from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.topic_settings import QueueSettings, settings_from
+from node.broker.catalogue_visibility import CatalogueVisibility
+from node.broker.consume.subscriptions import TopicSubscriptions
+from node.broker.overview.collector import ClusterOverview
+from node.broker.overview.stuck import explain, explain_stats
+from node.broker.results import SubscriptionInfo, TopicInfo
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.coordinator.registry import coordinator_groups
+from node.monitoring.totals import in_slices
+from node.partition.describe import (
+    PartitionStats,
+    describe_subscriptions,
+    describe_topic,
+    empty_stats,
+    partition_stats,
+)
+from node.partition.discard_log import check_dead_letter, missing_dead_letter, warn_dead_letter_sources
+from node.routing.partitioner import Partitioner
+from node.rpc.groups import FetchOffsetsRpc
+from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
+from node.rpc.stream_groups import GroupBacklogsRpc
+from node.state.handlers import usage
+from node.state.machine import QUEUE_SUBSCRIPTION
+from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
+
+PAGE_PARTITIONS = 500
+"""Partitions after which a page of a list ends. Each takes about 1 kB in the response."""
+
+EXCLUSIVE_WAIT_MS = 1_000
+"""How long `create` waits for another connection's exclusive queue of the same name to be deleted."""
+EXCLUSIVE_RETRY_MS = 20
+"""Interval between attempts to create a queue whose name an exclusive queue still holds."""
+
+
+class TopicAdmin(BrokerService):
+    """Manages topics and queues (`Broker.admin`)."""
+
+    def __init__(
+        self,
+        context: BrokerContext,
+        partitioner: Partitioner,
+        shared: TopicSubscriptions,
+        visibility: CatalogueVisibility,
+        overview: ClusterOverview,
+    ) -> None:
+        super().__init__(context)
+        self._overview = overview
+        self._partitioner = partitioner
+        self._shared = shared
+        self._visibility = visibility
+
+    @spawned("create")
+    async def create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
+        """Create a topic or queue. Repeating the call is an error only if the settings differ."""
+        was_known, started_ms = self._catalogue.topic(name) is not None, self._clock.wall_ms()
+        topic = await self._add_to_catalogue(kind, name, settings)
+        is_new = not was_known and topic.created_ms >= started_ms
+        if self._catalogue.topic_by_id(topic.topic_id) is None:
+            raise NotFound(f"{name} was deleted while it was being created; create it again")
+        await self._replicas.wait_opened(topic)
+        queue = topic.settings
+        if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
+            await self._touch(topic)
+        warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
+        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        return replace(info, warnings=self._pair_warnings(topic) or UNSET) if settings.get("replicas") else info
+
+    @spawned("describe")
+    async def describe(self, name: str, local: bool = False) -> TopicInfo:
+        """Describe a topic or queue with stats from its leaders, or from this node if `local` is set."""
+        await self._metadata.read_barrier()
+        topic = self._resolver.find(name)
+        stats = self._local_stats(topic) if local else await self._leader_stats(topic)
+        warning = missing_dead_letter(self._catalogue, topic.settings)
+        stuck = [] if local else explain_stats(topic, stats, QUEUE_SUBSCRIPTION if topic.kind == "queue" else None)
+        return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
+
+    @spawned("resize")
+    async def resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
+        """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
+        await self._metadata.read_barrier()
+        topic = self._resolver.find(name)
+        if topic.kind == "topic" and partitions > len(topic.groups):
+            settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
+            await self._shared.prepare_partitions(topic, partitions)
+        topic = await self._metadata.resize(name, partitions, replicas)
+        if partitions:  # new replicas may have to wait for a node that is down
+            await self._replicas.wait_opened(topic)
+        warnings = self._pair_warnings(topic) + self._deferral_warnings(topic) if replicas else []
+        info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
+        return replace(info, warnings=warnings or UNSET)
+
+    @spawned("change")
+    async def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> TopicInfo:
+        """Change settings, and resolve once every partition has applied them.
+
+        Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
+        attributes are not the `expected` ones.
+        """
+        topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
+        barrier = SettingsBarrierRpc(self._catalogue.version)
+        for number, pending in enumerate([self._rpc.call(group, barrier) for group in topic.groups]):
+            try:
+                await pending.wait()
+            except NotFound:
+                raise
+            except PlaitError as error:
+                raise OutcomeUnknown(
+                    f"the settings of {name} are changed, but partition {number} has not confirmed it "
+                    f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
+                ) from error
+        warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
+        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+
+    @spawned("delete")
+    async def delete(self, name: str, topic_id: int = 0) -> None:
+        """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id.
+
+        Completes once every connected node knows, so that none acknowledges a later publish to the deleted topic.
+        """
+        try:
+            topic = await self._metadata.delete(name, topic_id)
+        except NotFound:  # a concurrent request, or an earlier attempt, may have just deleted it
+            await self._visibility.wait()
+            raise
+        self._partitioner.forget(topic.topic_id)
+        warn_dead_letter_sources(self._catalogue, topic.name)
+        await self._replicas.wait_closed(topic)
+        await self._visibility.wait()
+
+    @spawned("list")
+    async def names(
+        self, kind: str, after_id: int = -1, is_visible: Callable[[str], bool] = lambda name: True
+    ) -> list[TopicInfo]:
+        """List topics ("topic"), queues ("queue") or both (""), except internal ones.
+
+        The list is linearizable. The stats come from this node's replicas and may be stale. Unless `after_id`
+        is -1, only one page is returned: the next ones by id, with about PAGE_PARTITIONS partitions.
+        """
+        await self._metadata.read_barrier()
+        found, partitions = [], 0
+        later = [topic for topic in self._catalogue.topics() if topic.topic_id > after_id]
+        async for topic in in_slices(self._clock, later):
+            if not topic.internal and kind in ("", topic.kind) and is_visible(topic.name):
+                found.append(convert(describe_topic(topic, self._local_stats(topic)), TopicInfo))
+                partitions += len(topic.groups)
+                if after_id >= 0 and partitions >= PAGE_PARTITIONS:
+                    break
+        return found
+
+    @spawned("subscriptions")
+    async def subscriptions(self, name: str) -> list[SubscriptionInfo]:
+        """List the subscriptions of a topic or queue, with lag or backlog from the leaders."""
+        await self._metadata.read_barrier()
+        topic = self._resolver.find(name)
+        stats = await self._leader_stats(topic)
+        stored: dict[str, dict[int, int]] = {}
+        request = FetchOffsetsRpc("", topic.topic_id)
+        for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._catalogue)]:
+            stored |= await pending.wait()
+        if topic.kind == "topic":  # a Kafka group has lag before its first commit
+            stored = {name: {} for name in await self._overview.groups_reading(topic.topic_id)} | stored
+        shared = self._catalogue.subscriptions.of_topic(topic.topic_id)
+        found = describe_subscriptions(stats, stored, shared)
+        for each in found:
+            if each["kind"] == "shared" and each["subscription"] in shared:
+                each |= missing_dead_letter(self._catalogue, shared[each["subscription"]].settings)
+        groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
+        described = []
+        for info in [*convert(found, list[SubscriptionInfo]), *groups]:
+            stuck = explain_stats(topic, stats, info.subscription if info.kind == "shared" else None)
+            described.append(replace(info, stuck=[*stuck, *(info.stuck or ())] or UNSET))
+        return described
+
+    async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
+        if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < ACCOUNTING_FEATURE:
+            return []
+        rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
+        return [
+            SubscriptionInfo(
+                name.decode(errors="backslashreplace"),
+                "redis",
+                unread + pending,
+                leased=pending,
+                consumers=consumers,
+                stuck=explain(codes),
+            )
+            for name, unread, pending, consumers, codes in rows
+        ]
+
+    def _pair_warnings(self, topic: Topic) -> list[str]:
+        catalogue = self._catalogue
+        if catalogue.replication_factor(topic.settings, len(catalogue.nodes())) != 2:
+            return []
+        return ["with 2 replicas, a partition is unavailable when either node stops; use 3 to survive that"]
+
+    def _deferral_warnings(self, topic: Topic) -> list[str]:
+        """Warn if a new replication factor cannot take full effect while nodes are down."""
+        catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
+        plans = ReplicaPlans(catalogue, lambda node: node not in down)
+        for group in topic.groups if down else ():
+            assignment = catalogue.assignment(group)
+            if assignment is not None and (
+                plans.wanted_replicas(group) > len(plans.cluster.eligible.union(assignment.nodes))
+                or plans.is_deferred(group, assignment)
+                or not plans.cluster.has_majority(assignment.placements)
+            ):
+                return [f"the change of replicas is deferred while {describe_down(down)}"]
+        return []
+
+    async def _add_to_catalogue(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
+        """Add the topic or queue to the catalogue.
+
+        Retries briefly if another connection's exclusive queue has the name: a reconnecting client recreates its
+        queues before the old ones are deleted.
+        """
+        clock = self._clock
+        until_ns = clock.monotonic_ns() + EXCLUSIVE_WAIT_MS * 1_000_000
+        while True:
+            try:
+                return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes)
+            except AlreadyExists:
+                existing = self._catalogue.topic(name)
+                owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
+                if owner in (None, settings.get("exclusive")) or clock.monotonic_ns() >= until_ns:
+                    raise
+            await clock.sleep_ms(EXCLUSIVE_RETRY_MS)
+
+    async def _touch(self, topic: Topic) -> None:
+        """Mark an auto-delete or expiring queue as used. Raises Unavailable if its deletion has begun."""
+        if not await self._rpc.call(topic.groups[0], IdempotentCommandRpc(usage.touch())).wait():
+            raise Unavailable(f"{topic.name} is being deleted because it was unused; try again")
+
+    async def _leader_stats(self, topic: Topic) -> list[PartitionStats]:
+        """Read each partition's stats from its leader (linearizable)."""
+        pending = [self._rpc.call(group, DescribeRpc()) for group in topic.groups]
+        return [await each.wait() for each in pending]
+
+    def _local_stats(self, topic: Topic) -> list[PartitionStats]:
+        """Read each partition's stats from this node's replica, if there is one."""
+        found = []
+        for number, group in enumerate(topic.groups):
+            partition = self._replicas.partition_of(group)
+            if partition is not None:
+                found.append(partition_stats(partition))
+            else:
+                found.append(empty_stats(number, self._rpc.leaders.node(group)))
+        return found

@@ -1,0 +1,1 @@
+"""Deletes the queues and subscriptions whose clients have left."""

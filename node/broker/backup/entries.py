@@ -1,0 +1,172 @@
+"""Lists and restores a backup's entries: the definitions in the catalogue, and committed offsets."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import groupby
+
+import trio
+
+from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
+from cluster.model.backup_entries import (
+    DeadlineEntry,
+    OffsetsEntry,
+    StringEntry,
+    StringsEntry,
+    decode_entry,
+    encode_entry,
+)
+from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
+from cluster.model.key_commands import ChangeKeys
+from cluster.model.names import check_subscription_name
+from node.broker.redis.keys import KeyService
+from node.broker.redis.strings import StringService, set_operation
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.coordinator.group_offsets import GroupOffset
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.rpc.backup import ListOffsetsRpc
+from node.rpc.groups import CommitOffsetsRpc
+from node.rpc.kafka_groups import CommitGroupOffsetsRpc
+from plait.wire.errors import LimitReached, Unavailable
+from replication.runtime.promise import Promise
+
+DEFINITIONS_BYTES_MAX = 76 << 20
+"""Maximum size of the encoded definitions, which the client receives in one frame."""
+ENTRIES_PER_STEP = 200
+"""Entries that are encoded before the event loop may run other work."""
+OFFSETS_PER_COMMIT = 250
+"""Keeps a commit below COMMIT_METADATA_BYTES_MAX."""
+
+
+@dataclass(frozen=True, slots=True)
+class Definitions:
+    entries: bytes
+    unavailable: list[tuple[str, int, list[str]]]
+    """See `unavailable_partitions`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    entries: bytes
+    part: int
+    """The coordinator partition or the bucket of the next page, or -1 after the last page."""
+    after: str
+
+
+class BackupEntries(BrokerService):
+    """`Broker.backup`. Entries use keys as names, and are returned as a CBOR sequence."""
+
+    def __init__(self, context: BrokerContext, keys: KeyService, strings: StringService) -> None:
+        super().__init__(context)
+        self._keys = keys
+        self._strings = strings
+
+    @spawned("backup-definitions")
+    async def definitions(self, with_strings: bool) -> Definitions:
+        """List all definitions as of one moment (linearizable). Rejects with LimitReached or Unavailable."""
+        if self._metadata.lacks_quorum():
+            down = self._metadata.unreachable_nodes()
+            nodes = (each for each in self._catalogue.nodes() if each.node_id in down)
+            labels = ", ".join(f"node {each.node_id} ({each.native or each.name})" for each in nodes)
+            raise Unavailable(
+                f"cannot read the definitions because the cluster has no majority [down: {labels}]; no backup "
+                "was written: bring the nodes back, because --skip-unavailable cannot skip definitions"
+            )
+        await self._metadata.read_barrier()
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        encoded = bytearray()
+        for count, entry in enumerate(encoded_entries(self._catalogue), start=1):
+            encoded += entry
+            _check_size(encoded, "delete unused queues or topics")
+            if count % ENTRIES_PER_STEP == 0:
+                await trio.lowlevel.checkpoint()
+        page = Page(b"", 0 if with_strings else -1, "")
+        while page.part >= 0:
+            page = await self._export_strings(page.part, page.after)
+            encoded += page.entries
+            _check_size(encoded, "use a newer `plait backup`, which copies strings separately")
+        return Definitions(
+            bytes(encoded), unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes())
+        )
+
+    @spawned("backup-offsets")
+    async def offsets(self, coordinator: int, after: str) -> Page:
+        """List one page of committed offsets. The first page is (0, "")."""
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        coordinators = coordinator_groups(self._catalogue)
+        if coordinator >= len(coordinators):
+            return Page(b"", -1, "")
+        groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
+        if not groups:
+            return Page(b"", coordinator + 1, "")
+        await self._metadata.read_barrier()
+        entries = []
+        for group in groups:
+            for topic_id, offsets in groupby(group.offsets, lambda each: each.topic_id):
+                if (topic := self._catalogue.topic_by_id(topic_id)) is not None:
+                    rows = [(each.partition, each.offset, each.leader_epoch, each.metadata) for each in offsets]
+                    entries.append(OffsetsEntry(group.name, topic.name, rows, not group.expires, group.is_kafka))
+        return Page(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
+
+    def strings(self, bucket: int, after: str) -> Promise[Page]:
+        """List one page of strings. The first page is (0, "")."""
+        return self._spawn("backup-strings", self._export_strings(bucket, after))
+
+    @spawned("restore-entry")
+    async def restore(self, payload: bytes) -> None:
+        """Restore one entry. Safe to repeat."""
+        check_features(FEATURES, self._catalogue.features)  # fails a restore before it has changed anything
+        match entry := decode_entry(payload):
+            case OffsetsEntry():
+                await self._restore_offsets(entry)
+            case StringEntry():
+                await self._restore_strings([entry])
+            case StringsEntry(entries):
+                await self._restore_strings(entries)
+            case DeadlineEntry(name, deadline_ms):
+                await self._metadata.read_barrier()
+                if (topic := self._catalogue.topic(name)) is not None:  # an earlier attempt may have expired it
+                    expire = ChangeKeys("expire", [name], b"", "at", deadline_ms, topic_id=topic.topic_id)
+                    await self._keys.change(expire).wait()
+            case _:
+                avoid = self._metadata.unreachable_nodes()
+                for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
+                    await self._metadata.submit(command)
+
+    async def _export_strings(self, bucket: int, after: str) -> Page:
+        await self._keys.refresh()
+        bucket, after, values = await self._strings.export(bucket, after)
+        key_of = self._strings.key_of
+        entries = (StringEntry(key_of(name), each.data, each.deadline_ms) for name, each in values.items())
+        return Page(b"".join(map(encode_entry, entries)), bucket, after)
+
+    async def _restore_strings(self, entries: list[StringEntry]) -> None:
+        await self._keys.refresh()
+        strings = self._strings
+        operations = [
+            set_operation(strings.name_of(each.name), each.value, each.deadline_ms)
+            for each in entries
+            if self._keys.peek(each.name) is None  # a stream may have replaced it during the backup
+        ]
+        for each in operations:
+            strings.check(each)
+        await strings.store(operations)
+
+    async def _restore_offsets(self, entry: OffsetsEntry) -> None:
+        topic = await self._resolver.find_or_refresh(entry.topic, "topic")
+        coordinator = coordinator_of(self._catalogue, check_subscription_name(entry.group))
+        rows = [GroupOffset(topic.topic_id, *row) for row in entry.offsets if row[0] < len(topic.groups)]
+        if entry.native:  # first, because it would erase Kafka's metadata
+            positions = [(each.partition, each.offset) for each in rows]
+            await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()
+        for start in range(0, len(rows) if entry.kafka else 0, OFFSETS_PER_COMMIT):
+            commit = CommitGroupOffsetsRpc(entry.group, "", -1, None, rows[start : start + OFFSETS_PER_COMMIT])
+            await self._rpc.call(coordinator, commit).wait()
+
+
+def _check_size(encoded: bytearray, advice: str) -> None:
+    if len(encoded) > DEFINITIONS_BYTES_MAX:
+        raise LimitReached(
+            f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; {advice}",
+            reason="backup_definitions",
+        )

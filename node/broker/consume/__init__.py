@@ -1,0 +1,1 @@
+"""Reading and consuming: subscriptions, consumers, consumer groups and offsets."""

@@ -1,0 +1,149 @@
+"""Attaches consumers to queues and shared subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from cluster.catalogue.subscriptions import Subscription
+from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
+from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
+from node.broker.consume.attachment import Attachment, Attachments
+from node.broker.consume.subscriptions import TopicSubscriptions
+from node.broker.service import BrokerContext, BrokerService
+from node.delivery.lease_owners import NO_DEADLINE_MS
+from node.dispatch.consumer import DEFAULT_DISPATCH_OPTIONS, UNRANKED, DispatchOptions, LeasedRun
+from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
+from node.state.machine import QUEUE_SUBSCRIPTION
+from plait.wire.errors import BadRequest, InUse, PlaitError, SettingInvalid
+from replication.runtime.promise import Promise, rejected
+
+PREFETCH_RECORDS_MAX = 100_000
+"""Maximum unacknowledged records per consumer."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerOptions:
+    """Options that a gateway passes when it attaches a consumer."""
+
+    prefetch: int
+    """Maximum unacknowledged records, divided among the partitions. With 0, only `claim` delivers records."""
+    lease_ms: int
+    """Lease duration, or 0 for the queue's default."""
+    client: str
+    priority: int = 0
+    """A consumer gets messages only while all consumers of higher priority are at their prefetch limit."""
+    exclusive: bool = False
+    """Whether this must be the queue's only consumer."""
+    hold: bool = False
+    """Consume as in AMQP: leases have no deadline, and consumers take turns record by record."""
+
+
+class ConsumerService(BrokerService):
+    """Validates consumer options and creates attachments (`Broker.consumers`)."""
+
+    def __init__(
+        self,
+        context: BrokerContext,
+        consumer_router: ConsumerRouter,
+        attachments: Attachments,
+        shared: TopicSubscriptions,
+        exclusives: ExclusiveQueues,
+    ) -> None:
+        super().__init__(context)
+        self.router = consumer_router
+        self._attachments = attachments
+        self._shared = shared
+        self._exclusives = exclusives
+        self._consumer_number = 0
+
+    def attach(
+        self,
+        name: str,
+        subscription: str,
+        options: ConsumerOptions,
+        deliver: Callable[[int, list[LeasedRun]], None],
+        on_closed: Callable[[PlaitError], None],
+    ) -> Promise[Attachment]:
+        """Attach a consumer to a queue (subscription "") or to a topic's shared subscription.
+
+        `deliver(partition, runs)` receives leased records, across leader changes. `on_closed(error)` is called if
+        the broker ends the consumer because its source was deleted or stayed unavailable.
+        """
+        return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, deliver, on_closed))
+
+    def _attach(
+        self,
+        name: str,
+        subscription: str,
+        options: ConsumerOptions,
+        deliver: Callable[[int, list[LeasedRun]], None],
+        on_closed: Callable[[PlaitError], None],
+    ) -> Promise[Attachment]:
+        try:
+            topic, shared = self.find_source(name, subscription, options)
+        except PlaitError as error:
+            return rejected(error)
+        prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
+        lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
+        if self._catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
+            lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
+            dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
+
+        def consumer(number: int, group: int, count: int) -> ConsumerProxy:
+            return ConsumerProxy(
+                self.router,
+                group,
+                self._new_consumer_id(),
+                subscription,
+                max(1, prefetch // count) if prefetch else 0,
+                lease_ms,
+                partial(deliver, number),
+                attachment.close,
+                dispatch_options,
+            )
+
+        attachment = Attachment(self._rpc, self._attachments, topic.topic_id, subscription, consumer, on_closed)
+        if shared is not None:
+            consumer_id = self._new_consumer_id()
+            return self._spawn("attach", self._shared.attach(shared, attachment, consumer_id, topic.groups))
+        return self._spawn("attach", attachment.attach(topic.groups))
+
+    def find_source(
+        self, name: str, subscription: str, options: ConsumerOptions
+    ) -> tuple[Topic, Subscription | None]:
+        """Look up a queue or shared subscription, and check that it allows such a consumer. Raises PlaitError."""
+        _check_lease(options.lease_ms)
+        topic = self._resolver.find(name, kind="queue" if subscription == QUEUE_SUBSCRIPTION else "")
+        shared = self._shared.find(topic, subscription) if subscription != QUEUE_SUBSCRIPTION else None
+        self._check_options(topic, options)
+        return topic, shared
+
+    def _check_options(self, topic: Topic, options: ConsumerOptions) -> None:
+        """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
+        if options.hold:
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        if options.priority or options.exclusive:
+            check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        if isinstance(topic.settings, QueueSettings):
+            if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
+                raise InUse(
+                    f"{topic.name} is an exclusive queue that belongs to another connection",
+                    reason="exclusive_queue",
+                )
+        elif options.exclusive:
+            raise BadRequest(f"{topic.name} is a topic; only a queue can have an exclusive consumer")
+
+    def _new_consumer_id(self) -> str:
+        self._consumer_number += 1
+        return f"{self._metadata.node_id}.{self._metadata.incarnation}.{self._consumer_number}"
+
+
+def _check_lease(lease_ms: int) -> None:
+    if lease_ms and not LEASE_MS_MIN <= lease_ms <= LEASE_MS_MAX:
+        raise SettingInvalid(
+            f"a lease lasts from {LEASE_MS_MIN:,} to {LEASE_MS_MAX:,} ms, not {lease_ms:,}; nothing was done"
+        )

@@ -1,0 +1,347 @@
+"""Pull receive: leases that belong to no connection, and can be settled through any node.
+
+A single partition is long-polled directly. With several, a request first finds the partitions that have records,
+waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE, check_features
+from cluster.model.topic_settings import QueueSettings
+from node.broker.consume.attachment import settle_command
+from node.broker.consume.consumers import ConsumerOptions, ConsumerService
+from node.broker.service import BrokerContext, BrokerService
+from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
+from node.delivery.subscription import Settled
+from node.dispatch.consumer import LeasedRun
+from node.partition.receive import LeaseTimes, ReceiveResult, single_active_error
+from node.routing.consumer_proxy import ConsumerRouter
+from node.routing.rpc_client import RpcClient
+from node.rpc.partition import SettleLeasesRpc
+from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
+from plait.wire.errors import BadRequest, NotFound, PlaitError
+from plait.wire.queue_arguments import is_quorum
+from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.promise import Promise, rejected
+
+RECEIVE_RECORDS_MAX = 500
+"""Maximum records per receive request, so that their metadata fits in a frame header."""
+RECEIVE_BYTES = 1 << 20
+"""A receive request takes no further record once it has this many bytes."""
+RETRY_MS = 10
+"""Pause before a request waits again, after another consumer took the records that woke it."""
+_LAST_ATTEMPT = 1 << 32
+
+
+@dataclass(frozen=True, slots=True)
+class ReceiveOptions:
+    """Options that a gateway passes to `Receiver.receive`."""
+
+    request_id: str
+    """Unique among all clients. A retry with the same id gets the same records, while they are still leased."""
+    attempt: int
+    """Higher for each retry. An attempt replaces earlier ones that are still waiting."""
+    max_records: int
+    lease_ms: int
+    """Lease duration, or 0 for the queue's default."""
+    wait_ms: int
+    client: str
+    hold: bool = False
+    """Whether the leases have no deadline. The caller must settle them all, unless its node stops first."""
+    whole_groups: bool = False
+    """Whether the request may lease several records of one message group."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReceivedRecords:
+    """The result of a receive request."""
+
+    topic_id: int
+    runs: dict[int, list[LeasedRun]]
+    """Leased records by partition. Empty if none arrived in time."""
+    attributes: Mapping[str, Any]
+    """The `attributes` setting of the queue."""
+    ready: int
+    """The number of records that are left and not leased."""
+    settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
+    """Settles records of this queue like `Attachment.settle_until_applied`."""
+    times: Mapping[int, Sequence[LeaseTimes]] = field(default_factory=dict)
+    """By partition, one for each of its runs."""
+
+
+class Receiver(BrokerService):
+    """Leases and settles records without an attachment (`Broker.receiver`)."""
+
+    def __init__(self, context: BrokerContext, consumers: ConsumerService) -> None:
+        super().__init__(context)
+        self._consumers = consumers
+
+    def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
+        """Lease records of a queue (subscription "") or shared subscription, waiting for the first.
+
+        If the promise is abandoned, the records are requeued without counting the delivery.
+        """
+
+        def start() -> Promise[ReceivedRecords]:
+            try:
+                check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+                consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
+                topic, _ = self._consumers.find_source(name, subscription, consumer)
+                single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
+                if single and (not options.hold or is_quorum(topic.settings.attributes)):  # as for basic.get
+                    raise single_active_error(topic.name)
+            except PlaitError as error:
+                return rejected(error)
+            owner, wanted = self.owner_of(options), options
+            if options.hold:
+                wanted = replace(options, lease_ms=NO_DEADLINE_MS)
+            request = _Request(self._rpc, self._clock, self._consumers.router, topic, subscription, owner, wanted)
+            if len(topic.groups) == 1:
+                promise = request.run_on_one_partition()
+            else:
+                promise = self._spawn("receive", request.run())
+            promise.when_abandoned(request.abandon)
+            return promise
+
+        return self._resolver.retry_if_stale(start)
+
+    def owner_of(self, options: ReceiveOptions) -> str:
+        """Return the owner id of a request's leases."""
+        if options.hold:
+            return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
+        if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= PARITY_FEATURE:
+            return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
+        return anonymous_owner(options.request_id)
+
+    def cancel(self, name: str, request_id: str) -> Promise[None]:
+        """End all attempts of a request, and requeue its records without counting the delivery."""
+        return self._spawn("cancel", self._cancel(name, anonymous_owner(request_id)))
+
+    def settle(
+        self,
+        name: str,
+        subscription: str,
+        source: tuple[str, int],
+        partition: int,
+        action: str,
+        span_ms: int,
+        items: Sequence[tuple[int, int, int]],
+        text: str = "",
+    ) -> Promise[Settled]:
+        """Settle received records like `Attachment.settle`. Repeating a recent settlement succeeds.
+
+        Two extra actions apply to records that were delivered, even if their lease has ended: "delete"
+        acknowledges them, and "hide" leases them for `span_ms`, or requeues them for 0.
+
+        `source` is the (cluster id, topic id) that the records came from. Rejects with BadRequest if that is not
+        `name`, since every topic issues the same lease ids.
+        """
+        try:
+            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+            if action == "hide" and self._catalogue.features < PARITY_FEATURE:
+                action = "extend" if span_ms else "return"
+            command = settle_command(subscription, action, span_ms, items, text)
+        except PlaitError as error:
+            return rejected(error)
+        with suppress(NotFound):
+            known = self._resolver.find(name)
+            if source == (self._metadata.cluster_id, known.topic_id) and 0 <= partition < len(known.groups):
+                return self._rpc.call(known.groups[partition], SettleReceivedRpc(command))
+
+        async def settle() -> Settled:
+            topic = await self._resolver.find_or_refresh(name)
+            if topic.topic_id != source[1] or partition >= len(topic.groups):
+                await self._metadata.read_barrier()
+                topic = self._resolver.find(name)
+            if source != (self._metadata.cluster_id, topic.topic_id):
+                raise BadRequest(
+                    f"the receipt is not from {topic.name}, but from another queue, topic or cluster, or from a "
+                    "deleted one with this name; nothing was settled"
+                )
+            if not 0 <= partition < len(topic.groups):
+                raise NotFound(f"there is no partition {partition}; nothing was settled")
+            settled: Promise[Settled] = self._rpc.call(topic.groups[partition], SettleReceivedRpc(command))
+            return await settled.wait()
+
+        return self._spawn("settle", settle())
+
+    async def _cancel(self, name: str, owner: str) -> None:
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        topic = await self._resolver.find_or_refresh(name)
+        for call in [self._rpc.call(group, CancelReceiveRpc(owner, _LAST_ATTEMPT)) for group in topic.groups]:
+            await call.wait()
+
+
+class _Request:
+    """One attempt of a receive request, across the partitions of its topic."""
+
+    def __init__(
+        self,
+        rpc: RpcClient,
+        clock: Clock,
+        router: ConsumerRouter,
+        topic: Topic,
+        subscription: str,
+        owner: str,
+        options: ReceiveOptions,
+    ) -> None:
+        self._rpc = rpc
+        self._router = router
+        self._clock = clock
+        self._topic = topic
+        self._subscription = subscription
+        self._options = options
+        self._owner = owner
+        # The RPCs hold this function, so a method would form a reference cycle.
+        self._wait_left_ms = partial(_left_ms, clock, clock.monotonic_ns() + options.wait_ms * NS_PER_MS)
+        self._runs: dict[int, list[LeasedRun]] = {}
+        self._times: dict[int, Sequence[LeaseTimes]] = {}
+        self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
+        self._asked: dict[int, None] = {}  # partitions that were asked to lease
+        self._abandoned = False
+
+    def run_on_one_partition(self) -> Promise[ReceivedRecords]:
+        """Like `run`, without the cost of a task."""
+
+        def received(result: ReceiveResult) -> ReceivedRecords:
+            self._keep(0, result)
+            return self._result()
+
+        self._asked[0] = None
+        call = self._call(0, min(self._options.max_records, RECEIVE_RECORDS_MAX), RECEIVE_BYTES, wait=True)
+        call.then(lambda _: self._on_failure() if call.error is not None else None)
+        return call.map(received)
+
+    async def run(self) -> ReceivedRecords:
+        try:
+            await self._lease_from(await self._find_available(wait=False))
+            while not self._runs and self._wait_left_ms():
+                available = await self._find_available(wait=True)
+                await self._lease_from(available)
+                if available and not self._runs:
+                    await self._clock.sleep_ms(RETRY_MS)
+        except PlaitError:
+            self._on_failure()
+            raise
+        finally:
+            self._abandon_calls()
+        return self._result()
+
+    def _on_failure(self) -> None:
+        if self._options.hold and not self._abandoned:  # a lease whose response was lost would never end
+            self.abandon()
+
+    def _result(self) -> ReceivedRecords:
+        attributes = dict(self._topic.settings.attributes or {})
+        ready = sum(call.value.ready for call in self._calls.values() if call.value is not None)
+        settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
+        return ReceivedRecords(self._topic.topic_id, self._runs, attributes, ready, settle, self._times)
+
+    def abandon(self) -> None:
+        """Stop waiting, and requeue the records, including any that are on their way to this node."""
+        self._abandoned = True
+        self._abandon_calls()
+        for call in list(self._calls.values()):
+            call.reject(_abandoned_error())
+        for partition in {**self._asked, **self._runs}:
+            self._give_back(partition)
+
+    async def _find_available(self, *, wait: bool) -> list[int]:
+        """Return the partitions that have records. With `wait`, return as soon as one has.
+
+        Also collects the records that earlier attempts leased.
+        """
+        count = len(self._topic.groups)
+        start = zlib.crc32(self._owner.encode())  # spreads requests over the partitions
+        calls = {
+            number % count: self._call(number % count, 0, RECEIVE_BYTES, wait)
+            for number in range(start, start + count)
+        }
+        if wait:
+            first: Promise[None] = Promise()
+            for call in calls.values():
+                call.then(lambda _: first.resolve(None))
+            await first.wait()
+            calls = {partition: call for partition, call in calls.items() if call.done}
+            self._abandon_calls()
+        results = {partition: await call.wait() for partition, call in calls.items()}
+        for partition, result in results.items():
+            self._keep(partition, result)
+        return [] if self._runs else [partition for partition, result in results.items() if result.available]
+
+    async def _lease_from(self, partitions: list[int]) -> None:
+        for partition in partitions:
+            if not self._runs:
+                await self._lease(partition)
+            elif min(self._room()) > 0 and not any(map(_has_suspect, self._runs.values())):
+                with suppress(PlaitError):  # the caller still gets the records of the other partitions
+                    await self._lease(partition)
+                    if not _has_suspect(self._runs.get(partition, ())):
+                        continue
+                self._runs.pop(partition, None)  # a suspected poison message must be received alone
+                self._give_back(partition)
+
+    async def _lease(self, partition: int) -> None:
+        self._asked[partition] = None
+        self._keep(partition, await self._call(partition, *self._room(), wait=False).wait())
+
+    def _keep(self, partition: int, result: ReceiveResult) -> None:
+        if result.runs:
+            self._runs[partition], self._times[partition] = result.runs, result.times
+
+    def _room(self) -> tuple[int, int]:
+        """Return how many more (records, bytes) the request may lease."""
+        runs = [leased.run for each in self._runs.values() for leased in each]
+        return (
+            min(self._options.max_records, RECEIVE_RECORDS_MAX) - sum(run.count for run in runs),
+            RECEIVE_BYTES - sum(len(run.body) for run in runs),
+        )
+
+    def _call(self, partition: int, max_records: int, max_bytes: int, wait: bool) -> Promise[ReceiveResult]:
+        if self._abandoned:
+            raise _abandoned_error()
+        options, wait_ms = self._options, self._wait_left_ms if wait else lambda: 0
+        limits = max_records, max_bytes, options.lease_ms, options.whole_groups
+        request = ReceiveRpc(self._subscription, self._owner, options.attempt, *limits, wait_ms)
+        call = self._calls[partition] = self._rpc.call(self._topic.groups[partition], request)
+        return call
+
+    def _abandon_calls(self) -> None:
+        for call in list(self._calls.values()):
+            call.abandon()
+
+    def _give_back(self, partition: int) -> None:
+        call = self._router.call_until_applied if self._options.hold else self._rpc.call
+        call(self._topic.groups[partition], CancelReceiveRpc(self._owner, self._options.attempt))
+
+
+def _settle_until_applied(
+    router: ConsumerRouter,
+    groups: Sequence[int],
+    subscription: str,
+    partition: int,
+    action: str,
+    items: Sequence[tuple[int, int, int]],
+) -> Promise[None]:
+    command = settle_command(subscription, action, 0, items)
+    return router.call_until_applied(groups[partition], SettleLeasesRpc(command))
+
+
+def _left_ms(clock: Clock, deadline_ns: int) -> int:
+    return max(0, -((clock.monotonic_ns() - deadline_ns) // NS_PER_MS))
+
+
+def _has_suspect(runs: Sequence[LeasedRun]) -> bool:
+    return any(leased.isolation_ms for leased in runs)
+
+
+def _abandoned_error() -> PlaitError:
+    return BadRequest("the caller of this receive request has left")

@@ -1,0 +1,271 @@
+"""Topic subscriptions: create, change, delete, seek, attach and filtered fetch.
+
+The catalogue tracks the consumers of a non-durable subscription and deletes it when the last one cancels. If dead
+letters are pending, `EphemeralSubscriptions` deletes it after they have drained.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+import trio
+from msgspec import convert
+
+from cluster.catalogue.subscriptions import Subscription
+from cluster.catalogue.topics import Topic
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.names import check_subscription_name
+from cluster.model.subscription_commands import (
+    ChangeSubscription,
+    RegisterConsumer,
+    Subscribe,
+    UnregisterConsumer,
+    Unsubscribe,
+)
+from cluster.model.subscription_settings import (
+    SubscriptionSettings,
+    non_default_settings,
+    subscription_settings_changed,
+    subscription_settings_from,
+)
+from node.broker.auto_delete.dead_letter_drain import DeadLetterProbe
+from node.broker.consume.attachment import Attachment
+from node.broker.consume.filtered_fetch import FetchFrom, fetch_filtered
+from node.broker.resolver import SubscriptionMissing
+from node.broker.results import SubscriptionInfo
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.coordinator.offsets import ANY_SEEK, NO_SEEK_BASE, resolve_seek_epoch
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.coordinator.seek_watchers import Position
+from node.partition.discard_log import check_dead_letter
+from node.partition.fetch import Fetched
+from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
+from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
+from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
+from plait.wire.filters import Filter
+from replication.runtime.promise import Promise
+
+T = TypeVar("T")
+SUBSCRIBE_ATTEMPTS = 3
+"""Maximum tries to create a subscription, which its last consumer may concurrently delete by cancelling."""
+UNKNOWN_SEEK = -1
+"""Passed to `position` as the last known seek to get the offsets at once instead of waiting for a new seek."""
+UNREGISTER_RETRY_MS = 250
+"""Delay between attempts to remove a consumer from the catalogue."""
+
+
+class TopicSubscriptions(BrokerService):
+    """Manages the shared and stream subscriptions of topics (`Broker.subscriptions`)."""
+
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._dead_letter_probe = DeadLetterProbe(context.metadata, context.rpc)
+
+    @spawned("subscribe")
+    async def subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
+        """Create a shared subscription. Repeating the call is an error only if the settings differ.
+
+        A subscription that starts at "end" receives everything published after this resolves.
+        """
+        subscription_settings_from(settings)
+        for left in reversed(range(SUBSCRIBE_ATTEMPTS)):
+            await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
+            topic = await self._resolver.find_or_refresh(name, "topic")
+            try:
+                return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
+            except NotFound:  # its last consumer may just have cancelled, which deletes it
+                if not left:
+                    raise
+        raise AssertionError("unreachable")
+
+    @spawned("change subscription")
+    async def change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
+        """Change a shared subscription's settings. Resolves once every partition has applied them."""
+        subscription_settings_changed(SubscriptionSettings(), settings)
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
+
+    @spawned("unsubscribe")
+    async def unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
+        """Delete a subscription and notify its consumers. Rejects with NotFound."""
+        if shared:
+            await self._metadata.submit_nowait(Unsubscribe(name, subscription, 0)).wait()
+            return
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
+            raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
+        await self._set_offsets(topic, subscription, [])
+
+    @spawned("seek")
+    async def seek(
+        self, name: str, subscription: str, shared: bool, partition: int, start: str | int, start_ms: int | None
+    ) -> list[tuple[int, int]]:
+        """Move a subscription in one partition, or in all with -1, and return the new (partition, offset) pairs.
+
+        Leases in those partitions end, and all records from the new offsets are delivered again.
+        """
+        await self._metadata.read_barrier()
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        if partition >= len(topic.groups):
+            raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
+        numbers = range(len(topic.groups)) if partition < 0 else [partition]
+        if shared:
+            request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
+            pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
+            return [(number, await each.wait()) for number, each in pending]
+        at = start_ms if start_ms is not None else "end" if start == "end" else "start"
+        lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
+        located = [(number, await each.wait()) for number, each in lookups]
+        wanted = start if type(start) is int and start_ms is None else None
+        positions = [
+            (number, each.offset if wanted is None else min(max(wanted, each.start), each.end))
+            for number, each in located
+        ]
+        await self._set_offsets(topic, subscription, positions)
+        return positions
+
+    def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
+        """Return a stream subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
+        return self._spawn_cancellable("position", self._position(topic, name, known, wait_ms))
+
+    async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
+        """Commit offset 0 for each stream subscription in the partitions that a resize is about to add.
+
+        Without a committed offset, a reader that starts at "end" could skip their first records. This runs before
+        the resize so that it cannot overwrite a reader's commit. It is best effort: a group with members refuses
+        it, and the SDK also detects added partitions itself.
+        """
+        added, listing = range(len(topic.groups), partitions), FetchOffsetsRpc("", topic.topic_id)
+        coordinators = coordinator_groups(self._catalogue)
+        commits = []
+        for coordinator, listed in [(each, self._rpc.call(each, listing)) for each in coordinators]:
+            with suppress(PlaitError):
+                for name, stored in (await listed.wait()).items():
+                    if starts := [(number, 0) for number in added if number not in stored]:
+                        commit = CommitOffsetsRpc(name, topic.topic_id, starts, ANY_SEEK)
+                        commits.append(self._rpc.call(coordinator, commit))
+        for committed in commits:
+            with suppress(PlaitError):
+                await committed.wait()
+
+    def find(self, topic: Topic, name: str) -> Subscription:
+        """Look up a shared subscription in the local catalogue. Raises SubscriptionMissing or WrongKind."""
+        if topic.kind != "topic":
+            raise WrongKind(f"{topic.name} is a queue, and has no subscriptions; nothing was done")
+        found = self._catalogue.subscriptions.get(topic.topic_id, name)
+        if found is None:
+            raise SubscriptionMissing(
+                f"topic {topic.name} has no shared subscription {name!r}; nothing was done: create it first"
+            )
+        return found
+
+    async def attach(
+        self, found: Subscription, attachment: Attachment, consumer: str, groups: Sequence[int]
+    ) -> Attachment:
+        """Attach a consumer to a shared subscription. Raises PlaitError."""
+        attachment.subscription_id = found.subscription_id
+        if not found.settings.durable:
+            attachment.on_detached = partial(self._unregister, found.subscription_id, consumer)
+            try:
+                await self._metadata.submit_nowait(RegisterConsumer(found.subscription_id, consumer, 0)).wait()
+            except PlaitError:
+                # The registration may still have committed.
+                self._unregister(found.subscription_id, consumer, False)
+                raise
+        return await attachment.attach(groups)
+
+    def fetch(
+        self, fetch: FetchFrom, record_filter: Filter, offset: int, max_bytes: int, wait_ms: int
+    ) -> Promise[Fetched]:
+        """Filter the records that `fetch` returns; see `fetch_filtered`."""
+        found = fetch_filtered(fetch, record_filter, offset, max_bytes, wait_ms, self._clock, self._tasks)
+        return self._spawn_cancellable("fetch", found)
+
+    def _spawn_cancellable(self, name: str, work: Awaitable[T]) -> Promise[T]:
+        """Run a read-only request in a task that is cancelled if the caller stops waiting for the result."""
+        scope = trio.CancelScope()
+
+        async def run() -> T:
+            with scope:
+                return await work
+            raise Closed("the request was abandoned")
+
+        promise: Promise[T] = self._spawn(name, run())
+        promise.when_abandoned(scope.cancel)
+        return promise
+
+    async def _sync_partitions(self, topic: Topic, subscription: str, dead_letter: str | None) -> SubscriptionInfo:
+        """Create or update the subscription in every partition, and describe it. Raises NotFound."""
+        found = self.find(topic, subscription)
+        for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in topic.groups]:
+            await pending.wait()
+        missing = check_dead_letter(self._catalogue, dead_letter, topic.name, subscription)
+        return convert(describe_subscription(found) | missing, SubscriptionInfo)
+
+    async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
+        if known > 0 and self._metadata.resolve(name) is None:
+            # retriable, so that a reader without a pinned name is still watching if the topic is recreated
+            raise Unavailable(f"there is no topic {name!r} at present; try again")
+        topic = await self._resolver.find_or_refresh(name, "topic")
+        check_subscription_name(subscription)
+        coordinator = coordinator_of(self._catalogue, subscription)
+        if self._catalogue.features < EXTENDED_OPERATIONS_FEATURE:  # this feature level has no seeks
+            if known == 0:
+                await self._clock.sleep_ms(wait_ms)
+            stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
+            return Position(0, list(stored[subscription].items()))
+        try:
+            last_seek = resolve_seek_epoch(known, topic.topic_id, self._catalogue.features)
+            recreated = False
+        except StaleGeneration:
+            last_seek, recreated = UNKNOWN_SEEK, True
+        request = WatchSeekRpc(subscription, topic.topic_id, last_seek, wait_ms)
+        found = await self._rpc.call(coordinator, request).wait()
+        if recreated or found.seek_epoch < last_seek:  # the reader's offsets are of a deleted topic: rewind it
+            offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(found.offsets)
+            found = found._replace(offsets=list(offsets.items()))
+        return found._replace(seek_epoch=found.seek_epoch or NO_SEEK_BASE + topic.topic_id)
+
+    async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
+        check_subscription_name(subscription)
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        coordinator = coordinator_of(self._catalogue, subscription)
+        await self._rpc.call(coordinator, SeekStreamRpc(subscription, topic.topic_id, positions)).wait()
+
+    def _unregister(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
+        """Remove a consumer from the catalogue in the background."""
+        return self._spawn(
+            "unregister",
+            self._submit_with_retry(UnregisterConsumer(subscription_id, consumer, cancelled, 0)),
+        )
+
+    async def _submit_with_retry(self, command: UnregisterConsumer) -> None:
+        """Unregister a consumer from the catalogue, retrying transient errors until this node stops."""
+        while not self._rpc.stopped:
+            if command.cancelled and await self._dead_letter_probe.pending_in_subscription(
+                command.subscription_id
+            ):
+                command = replace(command, cancelled=False)
+            try:
+                await self._metadata.submit_nowait(command).wait()
+                return
+            except PlaitError as error:
+                if not error.retriable:
+                    return
+            await self._clock.sleep_ms(UNREGISTER_RETRY_MS)
+
+
+def describe_subscription(found: Subscription) -> dict[str, Any]:
+    """Return a subscription's name and settings, without stats."""
+    return {
+        "subscription": found.name,
+        "kind": "shared",
+        "durable": found.settings.durable,
+        "settings": non_default_settings(found.settings),
+    }

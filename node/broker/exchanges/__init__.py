@@ -1,0 +1,1 @@
+"""Exchanges and bindings, the messages routed through them, and direct replies."""

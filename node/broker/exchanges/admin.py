@@ -1,0 +1,171 @@
+"""Exchange and binding administration (`Broker.exchanges`). A completed change is on every connected node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct
+
+from cluster.exchanges.binding import Binding
+from cluster.exchanges.table import Exchange
+from cluster.model.definition_commands import (
+    Bind,
+    ConfigureFanout,
+    DeclareExchange,
+    Definition,
+    DeleteExchange,
+    Unbind,
+)
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.field_tables import check_short_text, encode_arguments
+from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
+from node.broker.catalogue_visibility import CatalogueVisibility
+from node.broker.service import BrokerContext, BrokerService, spawned
+from plait.wire.errors import InUse, NotFound
+from replication.runtime.promise import Promise
+
+
+class ExchangeInfo(Struct, frozen=True):
+    name: str
+    type: str = "direct"
+    durable: bool = True
+    auto_delete: bool = False
+    internal: bool = False
+    arguments: dict[str, Any] = {}
+
+
+class BindingInfo(Struct, frozen=True):
+    source: str
+    destination: str
+    to: str = "queue"
+    """The destination type: "queue" (which includes topics) or "exchange"."""
+    routing_key: str = ""
+    arguments: dict[str, Any] = {}
+
+
+class ExchangeAdmin(BrokerService):
+    def __init__(
+        self, context: BrokerContext, visibility: CatalogueVisibility, exclusives: ExclusiveQueues
+    ) -> None:
+        super().__init__(context)
+        self._exclusives = exclusives
+        self._definitions = self._catalogue.definitions
+        self._visibility = visibility
+
+    def declare(self, namespace: str, exchange: ExchangeInfo) -> Promise[None]:
+        """Create an exchange unless an equal one exists.
+
+        Fails with NameInvalid, BadRequest, LimitReached or AlreadyExists.
+        """
+        check_short_text("exchange name", exchange.name)
+        encode_arguments(exchange.arguments)
+
+        def command(host: str) -> DeclareExchange | None:
+            found = self._definitions.exchanges.get(host, exchange.name)
+            if exchange.name and found is not None and _exchange_info(found) == exchange:
+                return None
+            flags = exchange.durable, exchange.auto_delete, exchange.internal
+            return DeclareExchange(host, exchange.name, exchange.type, *flags, exchange.arguments, 0)
+
+        return self._spawn("declare exchange", self._change(namespace, command))
+
+    def delete(self, namespace: str, name: str, if_unused: bool) -> Promise[None]:
+        """Delete an exchange, if it exists, and its bindings. Fails with NameInvalid or InUse."""
+        check_short_text("exchange name", name)
+        change = self._remove(namespace, lambda host: DeleteExchange(host, name, if_unused, 0))
+        return self._spawn("delete exchange", change)
+
+    def bind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
+        """Add a binding unless it exists. Fails with NotFound, NameInvalid, BadRequest, LimitReached or InUse."""
+        fields = _checked_fields(binding)
+
+        def command(host: str) -> Bind | None:
+            self._check_owner(binding, client)
+            exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
+            return None if exists else Bind(host, *fields, 0)
+
+        return self._spawn("bind", self._change(namespace, command))
+
+    def unbind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
+        """Remove a binding if it exists. Fails with NameInvalid, BadRequest or InUse."""
+        fields = _checked_fields(binding)
+
+        def command(host: str) -> Unbind:
+            self._check_owner(binding, client)
+            return Unbind(host, *fields, 0)
+
+        return self._spawn("unbind", self._remove(namespace, command))
+
+    def configure_fanout(
+        self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
+    ) -> Promise[None]:
+        """Apply `ConfigureFanout`. Fails like `declare` and `bind`."""
+        check_short_text("exchange name", name)
+
+        def command(host: str) -> ConfigureFanout | None:
+            exchanges = self._definitions.exchanges
+            exchanges.attributes.merged((host, name, queue), attributes)  # keeps oversized ones out of the log
+            if queue:
+                self._check_owner(BindingInfo(name, queue), "")
+            return ConfigureFanout(host, name, queue, create, dict(attributes), 0)
+
+        return self._spawn("configure fanout", self._change(namespace, command))
+
+    @spawned("describe exchange")
+    async def describe(self, namespace: str, name: str, local: bool = False) -> ExchangeInfo:
+        return _exchange_info(self._definitions.exchanges.find(await self._host(namespace, local), name))
+
+    @spawned("list exchanges")
+    async def names(self, namespace: str, local: bool = False) -> list[ExchangeInfo]:
+        """List the exchanges, sorted by name."""
+        host = await self._host(namespace, local)
+        return [_exchange_info(each) for each in self._definitions.exchanges.all(host)]
+
+    @spawned("list bindings")
+    async def bindings(self, namespace: str, source: str, local: bool = False) -> list[BindingInfo]:
+        """List the bindings of an exchange in creation order. Fails with NotFound."""
+        host = await self._host(namespace, local)
+        self._definitions.exchanges.find(host, source)
+        return [
+            BindingInfo(source, each.destination, each.to, each.routing_key, dict(each.arguments))
+            for each in self._definitions.exchanges.bindings.from_exchange(host, source)
+        ]
+
+    def _check_owner(self, binding: BindingInfo, client: str) -> None:
+        topic = self._catalogue.topic(binding.destination) if binding.to == "queue" else None
+        owner = getattr(topic and topic.settings, "exclusive", None)
+        if owner is not None and owner != self._exclusives.owner_id(client):
+            raise InUse(f"{binding.destination} is an exclusive queue, which only its own connection can bind")
+
+    async def _host(self, namespace: str, local: bool = False) -> str:
+        """Return a namespace's virtual host. Unless `local`, update the catalogue first, which needs a quorum."""
+        if not local:
+            await self._metadata.read_barrier()
+        return self._definitions.hosts.name_of(namespace)
+
+    async def _change(self, namespace: str, command_for: Callable[[str], Definition | None]) -> None:
+        """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
+        command = command_for(await self._host(namespace))
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        if command is not None:
+            await self._metadata.submit_nowait(command).wait()
+        await self._visibility.wait()
+
+    async def _remove(self, namespace: str, command_for: Callable[[str], DeleteExchange | Unbind]) -> None:
+        with suppress(NotFound):
+            await self._change(namespace, command_for)
+
+
+def _exchange_info(found: Exchange) -> ExchangeInfo:
+    flags = found.durable, found.auto_delete, found.internal
+    return ExchangeInfo(found.name, found.type, *flags, dict(found.arguments))
+
+
+def _checked_fields(binding: BindingInfo) -> tuple[str, str, str, str, dict[str, Any]]:
+    """Return a binding's fields in the order of the commands. Checking them here keeps junk out of the log."""
+    check_short_text("exchange name", binding.source)
+    check_short_text("routing key", binding.routing_key)
+    encode_arguments(binding.arguments)
+    return binding.source, binding.to, binding.destination, binding.routing_key, binding.arguments

@@ -1,0 +1,90 @@
+"""Resolves a queue's dead-letter exchange in the queue's namespace, from this node's catalogue."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cluster.catalogue.machine import Catalogue
+from cluster.catalogue.topics import Topic
+from cluster.exchanges.table import DEFAULT_EXCHANGE
+from cluster.model.topic_settings import QueueSettings
+from node.broker.exchanges.routing import find_destinations, find_exchange
+from node.broker.namespace import EXCHANGE_NAMESPACE, Namespace
+from node.metadata.service import Metadata
+from node.state.routed_dead_letters import Route
+from plait.wire.dead_letters import Headers
+from plait.wire.errors import NotFound, Unavailable
+
+
+class CatalogueRouter:
+    """Implements `DeadLetterRouter`, which documents the methods."""
+
+    def __init__(self, metadata: Metadata) -> None:
+        self._metadata = metadata
+        self._catalogue = metadata.catalogue
+
+    async def current_route(self, queue: str) -> Route:
+        await self._metadata.read_barrier()
+        topic = self._catalogue.topic(queue)
+        settings = topic.settings if topic is not None else None
+        if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
+            raise Unavailable(f"{queue} no longer has a dead-letter exchange")
+        name = _owner(self._catalogue, queue)[1]
+        return Route(settings.dead_letter_exchange, settings.dead_letter_routing_key, name)
+
+    def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
+        namespace = _owner(self._catalogue, queue)[0]
+        found = find_destinations(self._catalogue, namespace, exchange, routing_keys, dict(headers))
+        return [] if found is None else found.topics
+
+    def leads_to(self, source: Topic, queue: str) -> bool:
+        return exchange_leads_to(self._catalogue, source, queue)
+
+    def queue_name(self, group: int) -> str:
+        found = self._catalogue.partition_of(group)
+        return "" if found is None else found[0].name
+
+    async def find_queue(self, group: int) -> str:
+        if not self.queue_name(group):  # an earlier leader may have had a newer catalogue
+            await self._metadata.read_barrier()
+        if name := self.queue_name(group):
+            return name
+        raise NotFound("a queue that dead letters were routed to has been deleted")
+
+
+def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
+    """Return whether the dead-letter exchange of `source` has a path to `queue`, whatever the bindings' keys."""
+    settings = source.settings
+    if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
+        return False
+    namespace = _owner(catalogue, source.name)[0]
+    if settings.dead_letter_exchange == DEFAULT_EXCHANGE:
+        local, key = _names(catalogue, namespace), settings.dead_letter_routing_key
+        return local.has(queue) if key is None else local.qualify(key) == queue
+    bindings, names = catalogue.definitions.exchanges.bindings, [settings.dead_letter_exchange]
+    seen = set(names)
+    for name in names:  # grows during the loop
+        if (exchange := find_exchange(catalogue, namespace, name)) is None:
+            continue
+        onward = {exchange.alternate}
+        for binding in bindings.from_exchange(exchange.host, name):
+            if binding.to != "queue":
+                onward.add(binding.destination)
+            elif binding.destination == queue:
+                return True
+        names += onward - seen
+        seen |= onward
+    return False
+
+
+def _owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
+    """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
+    topic = catalogue.topic(key)
+    if namespace := getattr(topic and topic.settings, EXCHANGE_NAMESPACE, None):
+        return namespace, key.removeprefix(f"{namespace}.")
+    return _names(catalogue, "").owner(key)
+
+
+def _names(catalogue: Catalogue, namespace: str) -> Namespace:
+    hosts = catalogue.definitions.hosts
+    return Namespace(namespace, lambda prefix: bool(prefix) and hosts.of_namespace(prefix) is not None, False)

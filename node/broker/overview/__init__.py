@@ -1,0 +1,1 @@
+"""The cluster-wide overview behind the console, the backlog metrics and the reasons for a stuck queue."""

@@ -1,0 +1,204 @@
+"""The cluster-wide overview of queues, topics, groups and connections, collected from all reachable nodes.
+
+Names come from the local catalogue and figures from the leaders' memory, so no quorum is needed.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import trio
+from msgspec import msgpack
+
+from cluster.catalogue.machine import COORDINATOR_TOPIC
+from cluster.model.features import PARITY_FEATURE
+from node.broker.overview.leader_reports import GroupReport, LeaderReports, PartitionReport
+from node.broker.overview.results import ConnectionInfo, Group, GroupOffset, Overview, total
+from node.broker.overview.rows import build_destination, group_offsets
+from node.broker.overview.stuck import NO_MAJORITY
+from node.broker.results import Stuck
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.monitoring.totals import in_slices
+from plait.wire.errors import BadRequest, NotFound, PlaitError
+from replication.peers.channels import Response
+from replication.runtime.promise import Promise
+
+T = TypeVar("T")
+CHANNEL = "overview"
+"""Peer channel. A node of an older version refuses it, and is listed as missing."""
+PEER_TIMEOUT_MS = 2_000
+CACHE_MS = 1_000
+CACHE_NS_PER_PARTITION = 600_000
+"""About ten times the CPU cost of a partition, so a large cluster caches longer instead of working more.
+
+A peer gets as much time in addition to PEER_TIMEOUT_MS to report its partitions.
+"""
+FALLBACK_MS = 90_000
+"""How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
+
+
+class ClusterOverview(BrokerService):
+    """`Broker.overview`. Its cost depends on the number of partitions, but not on the number of callers."""
+
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self.listeners: list[Callable[[int], Iterable[ConnectionInfo]]] = []
+        """Each takes this node's id and lists the connections of one gateway."""
+        self.clock = context.clock
+        self._node_id = context.metadata.node_id
+        self._leaders = context.rpc.leaders
+        self._local = LeaderReports(
+            self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
+        )
+        self._lock = trio.Lock()
+        self._cached: Overview | None = None
+        self._collected_ns = self._expires_ns = 0
+        context.peers.serve(CHANNEL, self._serve)
+
+    @spawned("overview")
+    async def get(self) -> Overview:
+        """Return the overview, which is cached for CACHE_MS or longer."""
+        async with self._lock:
+            if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
+                began_ns = self.clock.monotonic_ns()
+                self._cached, self._collected_ns = await self._collect(), began_ns
+                partitions = sum(each.partitions for each in self._cached.destinations)
+                cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
+                self._expires_ns = self.clock.monotonic_ns() + cache_ns
+            return self._cached
+
+    async def recent(self, wait_ms: int) -> tuple[Overview, int] | None:
+        """Return the overview and its age in milliseconds, or the previous one if it takes more than `wait_ms`.
+
+        The collection then continues for the next caller. Returns None if the previous one is too old.
+        """
+        with trio.move_on_after(wait_ms / 1_000), suppress(PlaitError):
+            await self.get().wait()
+        now_ns = self.clock.monotonic_ns()
+        if self._cached is None or now_ns >= self._expires_ns + FALLBACK_MS * 1_000_000:
+            return None
+        return self._cached, (now_ns - self._collected_ns) // 1_000_000
+
+    @spawned("connections")
+    async def connections(self) -> list[ConnectionInfo]:
+        """List the client connections of all nodes that respond."""
+        found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
+        return [each for node in sorted(found) for each in found[node]]
+
+    def diagnose(self, name: str) -> Promise[list[Stuck]]:
+        """Return why a queue or topic is stuck, according to the overview. Rejects with NotFound."""
+
+        def find(overview: Overview) -> list[Stuck]:
+            if self._catalogue.topic(name) is None:
+                raise NotFound(f"there is no queue or topic {name!r}; check the name")
+            return next((each.stuck for each in overview.destinations if each.name == name), [])
+
+        return self.get().map(find)
+
+    async def groups_reading(self, topic_id: int) -> set[str]:
+        """Return the Kafka groups whose members subscribe to a topic, without the cache."""
+        found = await self._ask(self._peers.nodes_up(), "readers", topic_id, list[str])
+        return {name for names in found.values() for name in names}
+
+    def _lacks_quorum(self, group: int) -> bool:
+        """Return whether this node cannot reach a majority of a Raft group's replicas."""
+        nodes = self._nodes(group)
+        return bool(nodes) and 2 * sum(map(self._local.is_up, nodes)) <= len(nodes)
+
+    def _nodes(self, group: int) -> list[int]:
+        own = [self._node_id] if self._replicas.group(group) is not None else []
+        return [*self._leaders.replicas(group), *own]
+
+    async def _collect(self) -> Overview:
+        """Ask for the committed offsets first, so that the partition leaders can report their ages."""
+        catalogue, up = self._catalogue, self._peers.nodes_up()
+        coordinators = await self._ask(up, "groups", None, dict[int, list[GroupReport]])
+        merged = {group: found for each in coordinators.values() for group, found in each.items()}
+        coordinator_topic = catalogue.topic(COORDINATOR_TOPIC)
+        complete = coordinator_topic is None or all(group in merged for group in coordinator_topic.groups)
+        groups = sorted((each for found in merged.values() for each in found), key=lambda each: each.name)
+        readers: defaultdict[int, list[GroupReport]] = defaultdict(list)
+        offsets: defaultdict[int, set[int]] = defaultdict(set)
+        async for group in in_slices(self.clock, groups):
+            for topic in filter(None, map(catalogue.topic_by_id, group.offsets)):
+                if topic.kind == "topic":
+                    readers[topic.topic_id].append(group)
+                    for number, raft_group in enumerate(topic.groups):
+                        offsets[raft_group].add(group.offsets[topic.topic_id].get(number, 0))
+        time_ms = self.clock.wall_ms()
+        responsive = [node for node in up if node in coordinators]
+        extra_ms = sum(len(each.groups) for each in catalogue.topics()) * CACHE_NS_PER_PARTITION // 1_000_000
+        leaders = await self._ask(responsive, "partitions", offsets, dict[int, PartitionReport], extra_ms)
+        partitions = {group: report for each in leaders.values() for group, report in each.items()}
+        silent = set(up).difference(leaders)
+        destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
+        listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
+        async for topic in in_slices(self.clock, listed):
+            outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
+            if "no_quorum" in outages and self._metadata.lacks_quorum():
+                outages.append(NO_MAJORITY)
+            reports = [partitions.get(group) for group in topic.groups]
+            shared = catalogue.subscriptions.of_topic(topic.topic_id)
+            replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
+            destinations.append(build_destination(topic, replicas, reports, outages, shared, reading, complete))
+            for group in reading:
+                positions[group.name] += group_offsets(topic, reports, group)
+        return Overview(
+            time_ms,
+            destinations,
+            [_group(each, positions[each.name]) for each in groups],
+            [node.node_id for node in catalogue.nodes() if node.node_id not in leaders],
+            complete,
+        )
+
+    def _outage(self, group: int, silent: set[int]) -> str:
+        """Return why a partition has no report, or "" if a `silent` node, which is up, may be its leader."""
+        if self._lacks_quorum(group):
+            return "no_quorum"
+        return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
+
+    async def _ask(
+        self, peers: Iterable[int], request: str, argument: Any, result: type[T], extra_ms: int = 0
+    ) -> dict[int, T]:
+        """Return the response of this node and of each of `peers` that gives one."""
+        payload, timeout_ms = [msgpack.encode(argument)], PEER_TIMEOUT_MS + extra_ms
+        calls = {node: self._peers.call(node, CHANNEL, [request], payload, timeout_ms) for node in peers}
+        responses = {self._node_id: await self._handle(request, argument)}
+        for node, call in calls.items():
+            try:
+                responses[node] = msgpack.decode((await call.wait())[1], type=result)
+            except PlaitError:
+                continue
+        return responses
+
+    def _handle(self, request: str, argument: Any) -> Awaitable[Any]:
+        match request:
+            case "groups":
+                return self._local.groups()
+            case "readers":
+                return self._local.readers(argument)
+            case "partitions":
+                return self._local.partitions(argument)
+            case "connections":
+                return self._local_connections()
+        raise BadRequest(f"unknown request {request!r:.60} on channel {CHANNEL}")
+
+    async def _local_connections(self) -> list[ConnectionInfo]:
+        return [
+            each for listener in self.listeners async for each in in_slices(self.clock, listener(self._node_id))
+        ]
+
+    @spawned("overview report")
+    async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
+        result = await self._handle(head[0], msgpack.decode(payload))
+        if head[0] == "partitions" and self._catalogue.features < PARITY_FEATURE:
+            result = {group: report[:-1] for group, report in result.items()}  # older nodes refuse `limits`
+        return [], [msgpack.encode(result)]
+
+
+def _group(report: GroupReport, offsets: list[GroupOffset]) -> Group:
+    topics, lag = list(dict.fromkeys(each.topic for each in offsets)), total(each.lag for each in offsets)
+    return Group(report.name, report.protocol, report.state, report.members, topics, lag, offsets)

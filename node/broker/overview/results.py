@@ -1,0 +1,135 @@
+"""The results of `Broker.overview`. A figure is None if any part of it is unknown."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from node.broker.results import Stuck
+
+
+@dataclass(frozen=True, slots=True)
+class Subscription:
+    name: str
+    kind: str
+    """"shared", "group" (native or Kafka, with members), "stream" (only committed offsets) or "redis"."""
+    backlog: int | None
+    """Unacknowledged or uncommitted records, including leased and delayed ones. Also called lag."""
+    leased: int | None
+    delayed: int | None
+    consumers: int | None
+    consumed: int | None
+    """Records that have left the backlog in any way. It grows except after a seek."""
+    oldest_age_ms: int | None
+    partition_backlogs: list[int | None]
+    complete: bool
+    """False if a partition did not report."""
+    stuck: list[Stuck]
+    dead_letters: int | None
+    """Dead letters that have not reached their queue yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """A queue or topic."""
+
+    name: str
+    kind: str
+    partitions: int
+    replicas: int
+    records: int | None
+    """The records that a topic retains, or a queue's backlog."""
+    backlog: int | None
+    """For a topic, the largest backlog of its subscriptions."""
+    size_bytes: int | None
+    leased: int | None
+    delayed: int | None
+    consumers: int | None
+    published: int | None
+    """All records ever stored. It comes from the offsets, so it survives restarts and leader changes."""
+    consumed: int | None
+    oldest_age_ms: int | None
+    """The age of the oldest record in any backlog, or 0."""
+    paused: bool
+    unavailable_partitions: int
+    under_replicated_partitions: int
+    stuck: list[Stuck]
+    subscriptions: list[Subscription]
+    dead_letters: int | None
+    """Dead letters that have not reached their queue yet. A queue's backlog excludes them."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupOffset:
+    """A group's position in one partition. Without a commit, every retained record counts as lag."""
+
+    topic: str
+    partition: int
+    committed: int | None
+    end: int | None
+    lag: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """A native or Kafka consumer group. A name that has only committed offsets is in the state "Empty"."""
+
+    name: str
+    protocol: str
+    state: str
+    members: int
+    topics: list[str]
+    lag: int | None
+    offsets: list[GroupOffset]
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    time_ms: int
+    destinations: list[Destination]
+    groups: list[Group]
+    missing_nodes: list[int]
+    """Nodes that are down, did not respond in time, or run a version without the overview."""
+    groups_complete: bool
+    """False if a coordinator did not report, so that groups and offset-based subscriptions may be missing."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerInfo:
+    """An attached consumer, or a session's receive requests to one source. Names include their namespace."""
+
+    source: str
+    subscription: str
+    """Empty for a queue."""
+    prefetch: int | None
+    """None for receive requests."""
+    ids: list[str]
+    """The owners that its leases name: one for each partition, or for each request."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionInfo:
+    """A client connection. `id` is unique for its node and protocol."""
+
+    node: int
+    id: int
+    protocol: str
+    user: str
+    namespace: str
+    address: str
+    client_name: str
+    connected_ms: int
+    bytes_received: int
+    consumers: list[ConsumerInfo]
+
+
+def total(figures: Iterable[int | None]) -> int | None:
+    """Return the sum, or None if any figure is unknown."""
+    found = list(figures)
+    return None if None in found else sum(filter(None, found))
+
+
+def largest(figures: Iterable[int | None]) -> int | None:
+    """Return the maximum (0 if there are no figures), or None if any figure is unknown."""
+    found = list(figures)
+    return None if None in found else max(filter(None, found), default=0)

@@ -1,0 +1,151 @@
+"""The reasons why a queue, topic or subscription is stuck, in the words that `describe` and the console show."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from cluster.admission.limit_log import RECENT_MS
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import QueueSettings
+from node.broker.results import Stuck
+from node.partition.delivery_report import POLLED_MS, PROGRESS, REDELIVERIES, STALLED_MS, UNACKNOWLEDGED_MS
+from node.partition.describe import PartitionStats
+
+NO_MAJORITY = "no_majority"
+"""A code that accompanies "no_quorum" if the cluster as a whole has no majority."""
+_RECOVER = "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`."
+_STALLED = f"{STALLED_MS // 1000} s"
+_STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
+"""The reasons that do not apply while any partition makes progress."""
+_LIMITS = ("limit_reached", "backpressure")
+_REASONS = (
+    Stuck(
+        "no_quorum",
+        "No quorum: a majority of a partition's replicas is unreachable.",
+        "Start the nodes that `plait cluster status` shows as missing. The cluster still has a majority. "
+        "If they are lost, recreate the queue or topic, which discards all its messages, and replace the nodes.",
+    ),
+    Stuck(
+        "no_leader",
+        "No leader: a partition is electing one, or its storage is damaged.",
+        "If this lasts more than a few seconds, check `plait cluster status` and the nodes' logs.",
+    ),
+    Stuck(
+        "disk_full",
+        "Disk full: publishes are refused because too few replicas have free space.",
+        "Add disk space, or free some by consuming, purging or shortening retention.",
+    ),
+    Stuck(
+        "limit_reached",
+        f"Limit reached: it holds up work now, or refused a request in the last {RECENT_MS // 1000} s.",
+        "Reduce what it counts, or spread the load over more partitions. See the limits page of the manual.",
+    ),
+    Stuck(
+        "paused", "Paused: messages are accepted but not delivered.", "Resume the queue to deliver them.", "info"
+    ),
+    Stuck(
+        "no_consumers",
+        f"No consumers: messages wait, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
+        "Start a consumer.",
+    ),
+    Stuck(
+        "idle_consumers",
+        f"Idle consumers: entries wait, but none of the group's consumers has read for {POLLED_MS // 1000} s.",
+        "Check that they are running. A consumer stays in a Redis group after it disconnects.",
+    ),
+    Stuck(
+        "prefetch_full",
+        f"Prefetch full: the consumers can take no more messages and have acknowledged none for {_STALLED}.",
+        "Check that the consumers that hold messages are running and acknowledge them.",
+    ),
+    Stuck(
+        "blocked_group",
+        "Blocked message group: messages wait behind an unacknowledged or delayed message of their group.",
+        "Acknowledge or reject the group's first message, or wait for its lease or delay to end.",
+    ),
+    Stuck(
+        "unacknowledged",
+        f"Unacknowledged: consumers have held messages for over {UNACKNOWLEDGED_MS // 60_000} min.",
+        "Check that the consumers that hold them are running and acknowledge them.",
+    ),
+    Stuck(
+        "redelivering",
+        f"Redelivering: the oldest message was delivered {REDELIVERIES} times or more, "
+        f"and none was acknowledged for {_STALLED}.",
+        "Fix the consumer, or set max_deliveries and a dead-letter queue.",
+    ),
+    Stuck(
+        "open_transaction",
+        "Open transaction: the oldest message is locked until a transaction commits or aborts.",
+        "Find it with `plait transaction list`. Wait for its timeout, or run `plait transaction abort`.",
+    ),
+    Stuck(
+        "rate_limited",
+        "Rate limited: deliveries have reached the queue's limit.",
+        "Raise the max_deliver_records_per_s setting.",
+        "info",
+    ),
+    Stuck(
+        "backpressure",
+        f"Backpressure: a publish was refused in the last {RECENT_MS // 1000} s.",
+        "Consume faster, publish more slowly, or raise the limit.",
+        "info",
+    ),
+    Stuck(
+        "delayed",
+        "Delayed: the remaining messages wait for their delivery time or a retry delay.",
+        "Wait until they are due.",
+        "info",
+    ),
+    Stuck(
+        "dead_letters_blocked",
+        "Dead letters blocked: they cannot move to the dead-letter queue.",
+        "Check that the dead-letter queue exists and accepts messages.",
+    ),
+)
+
+
+def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
+    """Combine the codes of several partitions, most serious first. `consumers` is nonzero if any has one."""
+    causes: dict[str, dict[str, str]] = {}  # by code; one for each limit
+    for code, _, cause in (each.partition(" ") for each in codes):
+        causes.setdefault(code, {})[cause.partition(":")[0] if code in _LIMITS else ""] = cause
+    if not causes:
+        return []
+    found = set(causes)
+    if consumers:  # a pull consumer need not visit every partition
+        found.discard("no_consumers")
+    if PROGRESS in found:
+        found -= _STALLS
+    if "paused" in found:
+        found -= {"prefetch_full", "rate_limited", "redelivering"}
+    if found & {"prefetch_full", "blocked_group"}:
+        found.discard("unacknowledged")
+    reasons = [
+        replace(each, message=f"{each.message} Cause: {cause}") if cause else each
+        for each in _REASONS
+        if each.code in found
+        for cause in causes[each.code].values()
+    ]
+    if NO_MAJORITY in found:
+        return [replace(each, advice=_RECOVER) if each.code == "no_quorum" else each for each in reasons]
+    return reasons
+
+
+def is_paused(topic: Topic) -> bool:
+    return isinstance(topic.settings, QueueSettings) and topic.settings.paused
+
+
+def explain_stats(topic: Topic, partitions: Sequence[PartitionStats], shared: str | None) -> list[Stuck]:
+    """Explain a queue or shared subscription from its leaders' statistics, or with None the topic itself."""
+    codes = ["paused"] if is_paused(topic) else []
+    for stats in partitions:
+        if stats.partition["failure"]:
+            codes.append("no_leader")
+        if stats.partition.get("disk_full"):
+            codes.append("disk_full")
+        codes += stats.partition.get("limits", ())
+        if shared is not None:
+            codes += stats.stuck.get(shared, ())
+    return explain(codes, sum(shared in stats.attended for stats in partitions))

@@ -1,0 +1,233 @@
+"""Redis keys in the catalogue: topics that may have a deadline, and strings below feature level 7.
+
+Every operation waits through an election of the catalogue's leader and takes effect at most once.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import count
+from math import inf
+from typing import Any, TypeVar
+
+import trio
+
+from cluster.catalogue.keys import KeyOutcome, check_value
+from cluster.catalogue.machine import Result
+from cluster.catalogue.topics import Topic
+from cluster.model.commands import CreateTopic, DeleteTopic
+from cluster.model.key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
+from cluster.model.names import check_topic_name
+from node.broker.admin.topics import TopicAdmin
+from node.broker.catalogue_visibility import CatalogueVisibility
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.routing.rpc_client import is_transient
+from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
+from replication.runtime.promise import Promise
+
+T = TypeVar("T")
+FAILOVER_WAIT_MS = 10_000
+"""How long an operation is retried while the catalogue has no leader."""
+RETRY_MS = 25
+EXPIRY_INTERVAL_MS = 250
+"""Interval between searches for expired keys, while any key has a deadline."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyState:
+    """A topic or queue, and when it expires."""
+
+    topic: Topic
+    deadline_ms: int | None
+    ttl_ms: int | None
+
+
+class KeyService(BrokerService):
+    """Reads and changes keys, and deletes the expired ones (`Broker.keys`)."""
+
+    def __init__(self, context: BrokerContext, admin: TopicAdmin, visibility: CatalogueVisibility) -> None:
+        super().__init__(context)
+        self._table = self._catalogue.keys
+        self._clock_status = context.replicas.clock_status
+        self._admin = admin
+        self._visibility = visibility
+        self._removed_version = 0  # the last catalogue version that may have removed a topic
+        self._visible_version = 0  # the version that the other nodes have been told to apply
+        self._next_expiry_ms: float = 0  # no topic that the log time has not yet expired has an earlier deadline
+        self._numbers = count(1)
+        self._is_expiring = False
+        self._topics: list[Topic] | None = None
+        self.changed = trio.Event()
+        """Set, and replaced, when the local catalogue changes."""
+        self.reconcile(None)
+
+    def reconcile(self, result: Result | None) -> None:
+        """React to a change of the local catalogue. None stands for a snapshot."""
+        if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
+            self._topics = None
+        if result is None or isinstance(result.command, RewindTime):
+            self._next_expiry_ms = 0
+        elif isinstance(result.command, DeleteTopic):
+            self._removed_version = self._catalogue.version
+        elif isinstance(result.command, ChangeKeys) and result.command.topic_id:
+            deadline_ms = self._table.deadlines.get(result.command.names[0], inf)
+            self._next_expiry_ms = min(self._next_expiry_ms, deadline_ms)
+        changed, self.changed = self.changed, trio.Event()
+        changed.set()
+        if self._table.deadlines and not self._is_expiring:
+            self._is_expiring = True
+            self._tasks.spawn("keys/expiry", self._expire_periodically)
+
+    def peek(self, name: str) -> KeyState | None:
+        """Look up a topic or queue in the local catalogue, which may be behind. An expired one is missing."""
+        topic = self._catalogue.topic(name)
+        if topic is None or topic.internal:
+            return None
+        deadline_ms = self._table.deadlines.get(name)
+        if deadline_ms is None:
+            return KeyState(topic, None, None)
+        ttl_ms = deadline_ms - self._now_ms()
+        return KeyState(topic, deadline_ms, ttl_ms) if ttl_ms > 0 else None
+
+    def topics_from(self, topic_id: int) -> Iterator[Topic]:
+        """Iterate over the local catalogue's topics in id order. The caller may pause, so some may be gone."""
+        if self._topics is None:
+            self._topics = list(self._catalogue.topics("topic"))
+        topics = self._topics
+        first = bisect_left(topics, topic_id, key=lambda each: each.topic_id)
+        return (topics[at] for at in range(first, len(topics)))
+
+    async def refresh(self) -> None:
+        """Bring the local catalogue up to date, which makes the next `peek` linearizable.
+
+        A topic that is then missing here is missing on every connected node, whatever its clock says. Otherwise
+        a client could see that a stream is gone, and then add an entry to it through a node that is behind.
+        """
+        await self._through_failover(self._metadata.read_barrier)
+        if self._next_expiry_ms <= self._now_ms():
+            await self._record_expiries()
+        if self._visible_version < self._removed_version:
+            version = self._catalogue.version
+            await self._visibility.wait()
+            self._visible_version = max(self._visible_version, version)
+
+    @spawned("keys-create")
+    async def create_topic(self, name: str, settings: dict[str, Any]) -> None:
+        """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
+        await self._delete_if_expired([name])
+        with suppress(AlreadyExists, NotFound):
+            await self._through_failover(lambda: self._admin.create("topic", name, settings).wait())
+
+    def delete_topic(self, topic: Topic) -> Promise[bool]:
+        """Delete a topic, and resolve with whether it still existed."""
+        return self._spawn("keys-delete", self._delete_topic(topic))
+
+    @spawned("keys-change")
+    async def change(self, command: ChangeKeys) -> KeyOutcome:
+        """Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic."""
+        check_value(command.value)
+        if command.action == "set":
+            for name in command.names:
+                check_topic_name(name)
+        metadata = self._metadata
+        if not command.topic_id:
+            await self._delete_if_expired(command.names)
+        request = [metadata.node_id, metadata.incarnation, next(self._numbers)]
+        await self._through_failover(
+            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms()))
+        )
+        outcome = self._table.outcome(request)
+        if outcome is None:
+            raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
+        if command.topic_id:  # a node that missed the deadline would accept entries after it
+            await self._delete_if_expired(command.names)
+            await self._visibility.wait()
+        return outcome
+
+    async def submit(self, command: ExpireKeys | MoveStrings) -> None:
+        """Submit a command that is safe to repeat."""
+        await self._through_failover(
+            lambda: self._metadata.submit(replace(command, log_time_ms=self._clock.wall_ms()))
+        )
+
+    async def _record_expiries(self) -> None:
+        """Move the log time, which all nodes share, past the topic deadlines that this node has reached."""
+        if self._first_topic_deadline_ms() <= self._now_ms():
+            await self.submit(ExpireKeys(0))
+        self._next_expiry_ms = self._first_topic_deadline_ms()
+        self._removed_version = self._catalogue.version
+
+    def _first_topic_deadline_ms(self) -> float:
+        """Return the earliest deadline of a topic that is after the log time."""
+        table, log_time_ms = self._table, self._catalogue.log_time_ms
+        deadlines = (table.deadlines[name] for name in table.deadlines.keys() - table.strings.keys())
+        return min((each for each in deadlines if each > log_time_ms), default=inf)
+
+    async def _delete_topic(self, topic: Topic) -> bool:
+        may_have_deleted = False
+
+        async def attempt() -> bool:
+            nonlocal may_have_deleted
+            try:
+                await self._admin.delete(topic.name, topic.topic_id).wait()
+            except NotFound:
+                return may_have_deleted
+            except OutcomeUnknown:
+                may_have_deleted = True
+                raise
+            return True
+
+        return await self._through_failover(attempt)
+
+    async def _delete_if_expired(self, names: list[str]) -> None:
+        """Free the names that expired topics still hold."""
+        now_ms = self._now_ms()
+        if any(self._table.is_expired(name, now_ms) and name not in self._table.strings for name in names):
+            await self._expire(names)
+
+    async def _expire_periodically(self) -> None:
+        while self._table.deadlines:
+            if self._metadata.replica.ready and (names := self._deletable()):
+                with suppress(PlaitError):  # the next search tries again
+                    await self._expire(names)
+            await self._clock.sleep_ms(EXPIRY_INTERVAL_MS)
+        self._is_expiring = False
+
+    def _deletable(self) -> list[str]:
+        """Return the expired keys, except those that stay hidden through a grace period."""
+        table, status, now_ns = self._table, self._clock_status, self._clock.monotonic_ns()
+        return [
+            each
+            for each in table.expired(self._clock.wall_ms())  # the log time may be waiting for its correction
+            if now_ns >= status.keeps_until_ns(table.deadlines[each])
+        ]
+
+    async def _expire(self, names: list[str]) -> None:
+        # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.
+        await self.submit(ExpireKeys(0))
+        for name in names:
+            topic = self._catalogue.topic(name)
+            if topic is not None and self._table.is_expired(name, self._catalogue.log_time_ms):
+                await self._delete_topic(topic)
+
+    async def _through_failover(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        until_ns = self._clock.monotonic_ns() + FAILOVER_WAIT_MS * 1_000_000
+        unknown: PlaitError | None = None
+        while True:
+            try:
+                return await attempt()
+            except PlaitError as error:
+                if not is_transient(error):
+                    raise
+                if isinstance(error, OutcomeUnknown):
+                    unknown = error
+                if self._clock.monotonic_ns() >= until_ns:
+                    raise unknown or error
+            await self._clock.sleep_ms(RETRY_MS)
+
+    def _now_ms(self) -> int:
+        log_time_ms, wall_ms = self._catalogue.log_time_ms, self._clock.wall_ms()
+        return wall_ms if self._clock_status.must_rewind(log_time_ms, wall_ms) else max(wall_ms, log_time_ms)

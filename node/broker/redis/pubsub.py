@@ -1,0 +1,150 @@
+"""Pub/sub channels: a message goes to the clients that are subscribed at that moment, on every node.
+
+Messages are not stored, so each is delivered at most once. A node knows only its own subscribers, and sends each
+publish and query to all connected nodes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from enum import IntEnum
+from typing import Any
+
+from msgspec import msgpack
+
+from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from node.broker.redis.glob import compile_glob
+from node.broker.service import BrokerContext, BrokerService
+from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable
+from replication.peers.channels import ReceivedResponse, Response
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "pubsub"
+"""Peer channel. Needs feature level 6."""
+PEER_TIMEOUT_MS = 2_000
+ORDERED_BYTES_MAX = 4_096
+"""Messages up to this size reach other nodes in one chunk, and so in order."""
+NAME_BYTES_MAX = 1_024
+"""Maximum length of a channel name or pattern."""
+PATTERNS_MAX = 10_000
+"""Maximum distinct patterns per node and namespace. Every publish is matched against each of them."""
+
+
+class SubscriptionKind(IntEnum):
+    CHANNEL = 0
+    PATTERN = 1
+    """Matches channels, but not shard channels."""
+    SHARD = 2
+    """A second set of channels, independent of the first."""
+
+
+Deliver = Callable[[SubscriptionKind, bytes, bytes, bytes], bool]
+"""Takes the subscription's kind and name, the channel and the message. Returns whether the client took it."""
+
+
+class PubSub(BrokerService):
+    """This node's subscribers, and delivery to those of all nodes (`Broker.pubsub`)."""
+
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._subscribers: dict[tuple[str, SubscriptionKind], dict[bytes, dict[Deliver, None]]] = {}
+        self._patterns: dict[tuple[str, bytes], re.Pattern[bytes]] = {}
+        context.peers.serve(CHANNEL, self._serve)
+
+    def subscribe(self, namespace: str, kind: SubscriptionKind, name: bytes, deliver: Deliver) -> None:
+        """Raises BadRequest if the name is too long, and LimitReached if there are too many patterns."""
+        check_name(name)
+        if kind is SubscriptionKind.PATTERN and (namespace, name) not in self._patterns:
+            if len(self._subscribers.get((namespace, kind), ())) >= PATTERNS_MAX:
+                raise LimitReached(
+                    f"this node already has {PATTERNS_MAX} patterns; subscribe to channels by name",
+                    reason="pubsub_patterns",
+                )
+            self._patterns[namespace, name] = compile_glob(name)
+        self._subscribers.setdefault((namespace, kind), {}).setdefault(name, {})[deliver] = None
+
+    def unsubscribe(self, namespace: str, kind: SubscriptionKind, name: bytes, deliver: Deliver) -> None:
+        """End a subscription that exists."""
+        by_name = self._subscribers[namespace, kind]
+        del by_name[name][deliver]
+        if not by_name[name]:
+            del by_name[name]
+            if kind is SubscriptionKind.PATTERN:
+                del self._patterns[namespace, name]
+        if not by_name:
+            del self._subscribers[namespace, kind]
+
+    def publish(self, namespace: str, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
+        """Resolve with the number of confirmed deliveries. To keep order, await it above ORDERED_BYTES_MAX."""
+        check_name(channel)
+        calls = self._call_peers(["publish", namespace, int(kind), channel], message)
+        local = self._deliver(namespace, kind, channel, message)
+
+        async def total() -> int:
+            return local + sum(int(head[0]) for head, _ in await _responses(calls))
+
+        return self._spawn("pubsub publish", total()) if calls else resolved(local)
+
+    def count(
+        self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None
+    ) -> Promise[Counter[bytes]]:
+        """Count the subscribers of `names`, or of all names, on all nodes. Names without any are left out."""
+        calls = self._call_peers(["count", namespace, int(kind)], msgpack.encode(names))
+        counts = Counter(self._count(namespace, kind, names))
+
+        async def total() -> Counter[bytes]:
+            for _, payload in await _responses(calls):
+                counts.update(msgpack.decode(payload, type=dict[bytes, int]))
+            return counts
+
+        return self._spawn("pubsub count", total())
+
+    def _call_peers(self, head: list[Any], payload: bytes) -> list[Promise[ReceivedResponse]]:
+        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        return [
+            self._peers.call(node, CHANNEL, head, [payload], PEER_TIMEOUT_MS) for node in self._peers.nodes_up()
+        ]
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        match head:
+            case ["publish", str(namespace), 0 | 2 as kind, bytes(channel)]:
+                return resolved(([self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))], ()))
+            case ["count", str(namespace), 0 | 1 | 2 as kind]:
+                counts = self._count(namespace, SubscriptionKind(kind), msgpack.decode(payload))
+                return resolved(([], [msgpack.encode(counts)]))
+        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+
+    def _deliver(self, namespace: str, kind: SubscriptionKind, channel: bytes, message: bytes) -> int:
+        # Collected first, because a delivery can close a slow client and so end its subscriptions.
+        targets = [(kind, channel, each) for each in self._subscribers.get((namespace, kind), {}).get(channel, ())]
+        if kind is SubscriptionKind.CHANNEL:
+            for pattern, subscribers in self._subscribers.get((namespace, SubscriptionKind.PATTERN), {}).items():
+                if self._patterns[namespace, pattern].fullmatch(channel):
+                    targets += [(SubscriptionKind.PATTERN, pattern, each) for each in subscribers]
+        return sum(deliver(matched, name, channel, message) for matched, name, deliver in targets)
+
+    def _count(self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None) -> dict[bytes, int]:
+        by_name = self._subscribers.get((namespace, kind), {})
+        return {name: len(by_name[name]) for name in (by_name if names is None else names) if name in by_name}
+
+
+def check_name(name: bytes) -> None:
+    if len(name) > NAME_BYTES_MAX:
+        raise BadRequest(
+            f"a channel name or pattern of {len(name)} bytes is over the limit of {NAME_BYTES_MAX}; shorten it"
+        )
+
+
+async def _responses(calls: list[Promise[ReceivedResponse]]) -> list[ReceivedResponse]:
+    """Wait for the nodes that respond. A failed node is skipped, so that it does not stop the others' clients."""
+    responses = []
+    for call in calls:
+        try:
+            responses.append(await call.wait())
+        except (Unavailable, OutcomeUnknown):
+            continue
+        except PlaitError as error:  # not retryable: other nodes have already delivered the message
+            raise OutcomeUnknown(f"the request did not reach every node: {error.message}") from error
+    return responses

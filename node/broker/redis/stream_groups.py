@@ -1,0 +1,270 @@
+"""The consumer groups of streams: a cursor, named consumers, and pending entries that never time out."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import count
+from typing import Any, NamedTuple
+
+from node.broker.redis.streams import Streams
+from node.partition.stream_group_reads import GroupRead, Wakeup, limit_error
+from node.records.stream_ids import StreamEntry
+from node.rpc import stream_groups as rpc
+from node.rpc.base import Rpc
+from node.state.forward_dedup import ForwardId
+from node.state.handlers.stream_groups import DELIVERIES_MAX, Operation, Status
+from node.state.stream_groups import COMMAND_ENTRIES_MAX, NAME_BYTES_MAX
+from plait.wire.errors import BadRequest, NameInvalid, OutcomeUnknown
+from replication.runtime.promise import Promise
+
+__all__ = [
+    "DELIVERIES_MAX",
+    "Claim",
+    "Delivery",
+    "GroupMissing",
+    "GroupRead",
+    "GroupsInfo",
+    "PendingQuery",
+    "PendingRows",
+    "StreamGroupHandle",
+    "StreamGroupService",
+    "Wakeup",
+]
+
+WAIT_MS_MAX = 10_000
+"""How long one wait lasts. A blocked read then checks its permission and its group again."""
+REPLY_BYTES_MAX = 64 << 20
+"""The size after which a claim or a read of pending entries returns no more of them. They stay pending."""
+PENDING_ROWS_MAX = 100_000
+
+
+class GroupMissing(Exception):
+    """The stream exists, but has no such group."""
+
+
+class Delivery(NamedTuple):
+    id: int
+    entry: StreamEntry | None
+    """None if the entry was deleted."""
+    idle_ms: int = 0
+    earlier_deliveries: int = 0
+
+
+class Claim(NamedTuple):
+    consumer: bytes
+    min_idle_ms: int
+    idle_ms: int | None = None
+    """The idle time to give claimed entries, instead of 0."""
+    delivered_ms: int | None = None
+    """Like `idle_ms`, as a Unix time."""
+    deliveries: int | None = None
+    """The delivery count to give claimed entries, instead of one more."""
+    delivers: bool = True
+    """Whether to load the entries and count a delivery."""
+    last_id: int = 0
+    """Moves the cursor, if that is behind."""
+
+
+class ConsumerInfo(NamedTuple):
+    name: bytes
+    pending: int
+    seen_ms: int
+    active_ms: int
+    """-1 if the consumer has never received a pending entry."""
+
+
+class GroupInfo(NamedTuple):
+    name: bytes
+    last_id: int
+    entries_read: int | None
+    lag: int | None
+    pending: int
+    consumers: list[ConsumerInfo]
+
+
+class GroupsInfo(NamedTuple):
+    now_ms: int
+    groups: list[GroupInfo]
+
+
+class PendingSummary(NamedTuple):
+    total: int
+    first_id: int
+    last_id: int
+    consumers: list[tuple[bytes, int]]
+
+
+class PendingQuery(NamedTuple):
+    first_id: int
+    last_id: int
+    limit: int
+    consumer: bytes | None = None
+    min_idle_ms: int = 0
+
+
+class PendingRow(NamedTuple):
+    id: int
+    consumer: bytes | None
+    """None after a nack."""
+    delivered_ms: int
+    deliveries: int
+
+
+class PendingRows(NamedTuple):
+    now_ms: int
+    rows: list[PendingRow]
+
+
+class StreamGroupService:
+    """`Broker.stream_groups`."""
+
+    def __init__(self, streams: Streams, incarnation: int) -> None:
+        self._streams = streams
+        self._incarnation = incarnation
+        self._numbers = count(1)
+
+    def next_request(self) -> ForwardId:
+        """Return a request id that is unique in the cluster."""
+        return self._incarnation, next(self._numbers)
+
+    def open(self, stream: Callable[[], str], group: bytes) -> StreamGroupHandle:
+        """`stream` returns the topic's key before each request, or raises if the caller may not use it."""
+        return StreamGroupHandle(lambda request: self._streams.call(stream(), request), self.next_request, group)
+
+    async def describe(self, name: str) -> GroupsInfo:
+        now_ms, groups = await self._streams.call(name, rpc.DescribeStreamGroupsRpc()).wait()
+        return GroupsInfo(
+            now_ms,
+            [GroupInfo._make([*head, list(map(ConsumerInfo._make, consumers))]) for *head, consumers in groups],
+        )
+
+
+class StreamGroupHandle:
+    """The operations on one group, which need not exist. They raise GroupMissing or PlaitError.
+
+    node/state/handlers/stream_groups.py documents their effects.
+    """
+
+    def __init__(
+        self, send: Callable[[Rpc[Any]], Promise[Any]], next_request: Callable[[], ForwardId], name: bytes
+    ) -> None:
+        self._send = send
+        self._next_request = next_request
+        self._name = name
+
+    async def create(self, last_id: int | None, entries_read: int | None) -> bool:
+        return bool(await self._apply(Operation.CREATE, last_id, entries_read))
+
+    async def set_id(self, last_id: int | None, entries_read: int | None) -> None:
+        await self._apply(Operation.SET_ID, last_id, entries_read)
+
+    async def destroy(self) -> bool:
+        return bool(await self._apply(Operation.DESTROY))
+
+    async def create_consumer(self, consumer: bytes) -> bool:
+        return bool(await self._apply(Operation.CREATE_CONSUMER, _checked(consumer)))
+
+    async def delete_consumer(self, consumer: bytes) -> int:
+        """Return how many pending entries were discarded with the consumer."""
+        total, left = 0, 1
+        while left:
+            discarded, left = await self._apply(Operation.DELETE_CONSUMER, _checked(consumer))
+            total += discarded
+        return total
+
+    async def read(self, read: GroupRead) -> tuple[list[Delivery], Wakeup]:
+        """Deliver new entries without waiting. If there are none, pass the second result to `wait`."""
+        read = read._replace(consumer=_checked(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
+        request = rpc.ReadGroupRpc(self._next_request(), _checked(self._name), read)
+        result, entries, wakeup = await self._send(request).wait()
+        deliveries = await self._load(_value(result), map(StreamEntry._make, entries))
+        return [each for each in deliveries if each.entry is not None], Wakeup(*wakeup)
+
+    def wait(self, wakeup: Wakeup) -> Promise[None]:
+        """Wait until another read may find something. This takes no entry, and may end early."""
+        wait_ms = WAIT_MS_MAX if wakeup.after_ms is None else min(wakeup.after_ms, WAIT_MS_MAX)
+        return self._send(rpc.WaitForGroupRpc(wakeup.end_offset, wakeup.version, wait_ms))
+
+    async def read_history(self, consumer: bytes, after_id: int, limit: int) -> list[Delivery]:
+        limit = min(limit, COMMAND_ENTRIES_MAX)
+        return await self._load(await self._apply(Operation.READ_HISTORY, _checked(consumer), limit, after_id))
+
+    async def ack(self, ids: Sequence[int]) -> int:
+        total = 0
+        for at in range(0, len(ids), COMMAND_ENTRIES_MAX):
+            total += await self._apply(Operation.ACK, ids[at : at + COMMAND_ENTRIES_MAX])
+        return total
+
+    async def claim(self, ids: list[int], claim: Claim, force: bool) -> list[Delivery]:
+        _checked(claim.consumer)
+        rows = await self._apply(Operation.CLAIM, ids, *claim, await self._forced(ids, force))
+        return await self._claimed(rows, claim)
+
+    async def auto_claim(self, first_id: int, limit: int, claim: Claim) -> tuple[list[Delivery], list[int], int]:
+        """Return the claimed entries, the IDs of deleted ones, and the ID to continue from or 0."""
+        arguments = claim.min_idle_ms, first_id, min(limit, COMMAND_ENTRIES_MAX), claim.delivers
+        rows, dropped, next_id = await self._apply(Operation.AUTO_CLAIM, _checked(claim.consumer), *arguments)
+        return await self._claimed(rows, claim), dropped, next_id
+
+    async def nack(self, ids: list[int], deliveries: int | None, uncounts: bool, force: bool) -> int:
+        return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, await self._forced(ids, force)))
+
+    async def summary(self) -> PendingSummary:
+        return PendingSummary(*_value(await self._send(rpc.PendingSummaryRpc(_checked(self._name))).wait()))
+
+    async def pending(self, query: PendingQuery) -> PendingRows:
+        rows: list[PendingRow] = []
+        first_id, limit, name = query.first_id, min(query.limit, PENDING_ROWS_MAX), _checked(self._name)
+        consumer = query.consumer and _checked(query.consumer)
+        while True:
+            request = rpc.PendingRangeRpc(
+                name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms
+            )
+            now_ms, found, first_id = _value(await self._send(request).wait())
+            rows += map(PendingRow._make, found)
+            if first_id is None or len(rows) == limit:
+                return PendingRows(now_ms, rows)
+
+    async def _apply(self, operation: Operation, *arguments: Any) -> Any:
+        request = rpc.GroupCommandRpc(self._next_request(), operation, _checked(self._name), list(arguments))
+        return _value(await self._send(request).wait())
+
+    async def _forced(self, ids: list[int], force: bool) -> Any:
+        if len(ids) > COMMAND_ENTRIES_MAX:
+            raise BadRequest(f"a command may name {COMMAND_ENTRIES_MAX} entries, not {len(ids)}; split it")
+        return await self._send(rpc.FindEntriesRpc(ids)).wait() if force else []
+
+    async def _claimed(self, rows: list[list[int]], claim: Claim) -> list[Delivery]:
+        if not claim.delivers:
+            return [Delivery(row[0], None) for row in rows]
+        return [each for each in await self._load(rows) if each.entry is not None]
+
+    async def _load(self, rows: list[list[int]], known: Iterable[StreamEntry] = ()) -> list[Delivery]:
+        """Add the entries to rows of [ID, offset, ...]."""
+        entries = {entry.offset: entry for entry in known}
+        offsets, size_bytes = [row[1] for row in rows if row[1] not in entries], 0
+        while offsets and size_bytes < REPLY_BYTES_MAX:
+            done, found = await self._send(rpc.LoadEntriesRpc(offsets)).wait()
+            offsets = offsets[done:]
+            for entry in map(StreamEntry._make, found):
+                entries[entry.offset] = entry
+                size_bytes += rpc.entry_bytes(entry)
+        omitted = set(offsets)
+        return [Delivery(row[0], entries.get(row[1]), *row[2:]) for row in rows if row[1] not in omitted]
+
+
+def _checked(name: bytes) -> bytes:
+    if len(name) > NAME_BYTES_MAX:
+        raise NameInvalid(f"a group or consumer name may have {NAME_BYTES_MAX} bytes, not {len(name)}; shorten it")
+    return name
+
+
+def _value(result: Sequence[Any]) -> Any:
+    status, value = result
+    if status == Status.OK:
+        return value
+    if status == Status.NO_GROUP:
+        raise GroupMissing
+    if status == Status.FORGOTTEN:
+        raise OutcomeUnknown("the command was retried too late, so it may or may not have been applied")
+    raise limit_error(status, counted=True)  # the leader has counted it
