@@ -15,6 +15,7 @@ from cyclopts import Group, Parameter
 from plait import Client, Page, PeekedMessage, PendingRange, Trace
 from plait.cli.common.message_format import to_json_fields
 from plait.cli.common.options import (
+    DEFAULT_OPTIONS,
     NOT_GIVEN,
     Duration,
     Options,
@@ -22,7 +23,7 @@ from plait.cli.common.options import (
     parse_past_time,
 )
 from plait.cli.common.output import print_json, print_line, print_table
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.browse import Browsable, State
 from plait.wire.dead_letters import shorten_error
 
@@ -87,7 +88,7 @@ def peek(
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = DEFAULT_PEEK_LIMIT,
     after: str | None = None,
     filters: PeekOptions = PeekOptions(),
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Show a queue's messages without consuming them.
 
@@ -140,7 +141,7 @@ def pending(
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = 1_000,
     partition: int | None = None,
     after: str | None = None,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Show a queue's leased (unacknowledged) messages by consumer.
 
@@ -162,7 +163,9 @@ def pending(
     return show_pending(_queue(name), consumer, idle, max_, partition, after, options)
 
 
-def show_pending(
+@connected
+async def show_pending(
+    client: Client,
     open_target: OpenTarget,
     consumer: str | None,
     idle: int | None,
@@ -170,35 +173,24 @@ def show_pending(
     partition: int | None,
     after: str | None,
     options: Options,
-) -> int:
-    """Run `pending` on a queue or shared subscription and return the exit code."""
+) -> None:
+    """Run `pending` on a queue or shared subscription."""
     idle_s = 0.0 if idle in (None, NOT_GIVEN) else idle / 1_000
+    target = await open_target(client)
 
-    async def work(client: Client) -> None:
-        target = await open_target(client)
+    async def page(limit: int, after: str | None) -> Page[PendingRange]:
+        return await target.pending(limit, consumer=consumer, idle_s=idle_s, partition=partition, after=after)
 
-        async def page(limit: int, after: str | None) -> Page[PendingRange]:
-            return await target.pending(limit, consumer=consumer, idle_s=idle_s, partition=partition, after=after)
-
-        found, cursor = await _fetch_pages(page, max_, after)
-        found.sort(key=lambda each: (each.consumer, each.partition, each.first))
-        rows = [_pending_row(each) for each in found]
-        if options.json:
-            print_json({"pending": rows, "after": cursor})
-        else:
-            _show(rows, PENDING_COLUMNS, "no leased messages", cursor)
-
-    return with_client(options, work)
+    found, cursor = await _fetch_pages(page, max_, after)
+    found.sort(key=lambda each: (each.consumer, each.partition, each.first))
+    rows = [_pending_row(each) for each in found]
+    if options.json:
+        print_json({"pending": rows, "after": cursor})
+    else:
+        _show(rows, PENDING_COLUMNS, "no leased messages", cursor)
 
 
-def trace(
-    name: str,
-    offset: int,
-    /,
-    *,
-    partition: int = 0,
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+def trace(name: str, offset: int, /, *, partition: int = 0, options: Options = DEFAULT_OPTIONS) -> int:
     """Show a message's state and delivery history.
 
     Parameters
@@ -213,34 +205,33 @@ def trace(
     return show_trace(_queue(name), name, partition, offset, options)
 
 
-def show_trace(open_target: OpenTarget, name: str, partition: int, offset: int, options: Options) -> int:
+@connected
+async def show_trace(
+    client: Client, open_target: OpenTarget, name: str, partition: int, offset: int, options: Options
+) -> None:
     """Run `trace` on a queue or shared subscription and return the exit code."""
-
-    async def work(client: Client) -> None:
-        found = await (await open_target(client)).trace(partition, offset)
-        if options.json:
-            print_json(asdict(found))
-            return
-        rows = [
-            {
-                "time": format_time(each.at_ms),
-                "event": f"{each.what} to {each.queue}" if each.queue else each.what,
-                "consumer": each.consumer or None,
-                "deliveries": each.deliveries or None,
-                "until": format_time(each.until_ms),
-                "reason": each.why or None,
-            }
-            for each in found.events
-        ]
-        if found.published_ms is not None:
-            rows.insert(0, {"time": format_time(found.published_ms), "event": "published"})
-        print_line(f"message {offset} of {name}, partition {partition}: {found.state}")
-        if rows:
-            print_table(rows, TRACE_COLUMNS)
-        for line in history_gaps(found):
-            print_line(line)
-
-    return with_client(options, work)
+    found = await (await open_target(client)).trace(partition, offset)
+    if options.json:
+        print_json(asdict(found))
+        return
+    rows = [
+        {
+            "time": format_time(each.at_ms),
+            "event": f"{each.what} to {each.queue}" if each.queue else each.what,
+            "consumer": each.consumer or None,
+            "deliveries": each.deliveries or None,
+            "until": format_time(each.until_ms),
+            "reason": each.why or None,
+        }
+        for each in found.events
+    ]
+    if found.published_ms is not None:
+        rows.insert(0, {"time": format_time(found.published_ms), "event": "published"})
+    print_line(f"message {offset} of {name}, partition {partition}: {found.state}")
+    if rows:
+        print_table(rows, TRACE_COLUMNS)
+    for line in history_gaps(found):
+        print_line(line)
 
 
 def _error_summary(message: PeekedMessage) -> str | None:

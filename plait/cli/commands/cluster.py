@@ -8,9 +8,9 @@ from typing import Any
 from cyclopts import App
 
 from plait import Client, SettingInvalid
-from plait.cli.common.options import Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_line, print_table
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.session import connected, usage_error, with_client
 from plait.config.values import format_size, is_none, parse_seconds, parse_size
 
 app = App(name="cluster", help="Show cluster status, and view or change cluster-wide settings.")
@@ -26,50 +26,44 @@ SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
 
 @app.command
-def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show each node's state, load and backlog, and the partitions that lack a leader or replicas."""
-
-    async def work(client: Client) -> None:
-        found = await client.cluster_status()
-        if options.json:
-            print_json(found)
-            return
-        nodes = found["nodes"]
-        leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
-        title = f"cluster {found['cluster_id']}, catalogue {leader}"
-        print_table([_node_row(node) for node in nodes], COLUMNS, title)
-        lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
-        if lagging:
-            print()
-            print_table(lagging, LAGGING_COLUMNS)
-        _print_unhealthy(found)
-        _print_missing(found)
-        for node in nodes:
-            for reason in node.get("not_ready", ()):
-                print_line(f"node {node['node']} is not ready: {reason}")
-            for name, cause in node.get("limits_reached", {}).items():
-                print_line(f"node {node['node']} reached the limit {name} in the last minute: {cause}")
-            if fenced := node.get("fenced"):
-                print(
-                    f"warning: node {node['node']} has damaged or failed replicas ({fenced}), which its backlog "
-                    "omits; see its log, `plait queue list` and `plait topic list`"
-                )
-
-    return with_client(options, work)
+    found = await client.cluster_status()
+    if options.json:
+        print_json(found)
+        return
+    nodes = found["nodes"]
+    leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
+    title = f"cluster {found['cluster_id']}, catalogue {leader}"
+    print_table([_node_row(node) for node in nodes], COLUMNS, title)
+    lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
+    if lagging:
+        print()
+        print_table(lagging, LAGGING_COLUMNS)
+    _print_unhealthy(found)
+    _print_missing(found)
+    for node in nodes:
+        for reason in node.get("not_ready", ()):
+            print_line(f"node {node['node']} is not ready: {reason}")
+        for name, cause in node.get("limits_reached", {}).items():
+            print_line(f"node {node['node']} reached the limit {name} in the last minute: {cause}")
+        if fenced := node.get("fenced"):
+            print(
+                f"warning: node {node['node']} has damaged or failed replicas ({fenced}), which its backlog "
+                "omits; see its log, `plait queue list` and `plait topic list`"
+            )
 
 
 @app.command(name="settings")
-def settings_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def settings_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show cluster-wide settings. An asterisk marks changed values."""
-
-    async def work(client: Client) -> None:
-        _show_settings(await client.cluster_settings(), options)
-
-    return with_client(options, work)
+    _show_settings(await client.cluster_settings(), options)
 
 
 @app.command(name="set")
-def set_(setting: str, /, *more: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def set_(setting: str, /, *more: str, options: Options = DEFAULT_OPTIONS) -> int:
     """Change cluster-wide settings atomically, without a restart.
 
     Parameters

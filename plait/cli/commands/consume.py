@@ -18,7 +18,7 @@ from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscriptio
 from plait.cli.common.delivery_options import ConsumerFlags
 from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
-from plait.cli.common.options import Flag, Options, flags_given, parse_position
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, flags_given, parse_position
 from plait.cli.common.session import usage_error, with_client
 from plait.client.browse import Browsable
 from plait.client.subscription import AUTO_COMMIT_S
@@ -41,7 +41,7 @@ def consume(
     consumer_flags: ConsumerFlags = ConsumerFlags(),  # noqa: B008 - frozen
     reading: ReadFlags = ReadFlags(),  # noqa: B008 - frozen
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Print the messages of a queue or topic, one per line, until none are left.
 

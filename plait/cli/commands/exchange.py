@@ -12,9 +12,9 @@ from cyclopts import App, Parameter
 
 from plait import BadRequest, Client, Exchange, NotFound
 from plait.cli.common.delivery_options import DeliveryFlags
-from plait.cli.common.options import Flag, Options, Pairs, parse_header
-from plait.cli.common.output import print_json, print_line, print_table
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, Pairs, parse_header
+from plait.cli.common.output import emit, print_json, print_line, print_table
+from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.exchange import ExchangeType
 
 app = App(name="exchange", help="Manage exchanges and their bindings, and publish to them.")
@@ -41,7 +41,9 @@ class BindingFlags:
 
 
 @app.command(alias="create")
-def declare(
+@connected
+async def declare(
+    client: Client,
     name: str,
     /,
     *,
@@ -49,8 +51,8 @@ def declare(
     auto_delete: Flag = False,
     internal: Flag = False,
     argument: Pairs = None,
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+    options: Options = DEFAULT_OPTIONS,
+) -> None:
     """Create an exchange, unless an equal one exists.
 
     Parameters
@@ -66,32 +68,26 @@ def declare(
     argument
         alternate-exchange=NAME or x-delayed-type=TYPE. Repeatable.
     """
-
-    async def work(client: Client) -> None:
-        arguments = _arguments(argument)
-        await client.exchange(name, type_, auto_delete=auto_delete, internal=internal, arguments=arguments)
-        _report(options, {"declared": name}, f"declared {type_} exchange {name}")
-
-    return with_client(options, work)
+    arguments = _arguments(argument)
+    await client.exchange(name, type_, auto_delete=auto_delete, internal=internal, arguments=arguments)
+    emit(options, {"declared": name}, f"declared {type_} exchange {name}")
 
 
 @app.command(name="list")
-def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the exchanges."""
-
-    async def work(client: Client) -> None:
-        found = list(await client.exchanges())
-        if options.json:
-            print_json(found)
-        else:
-            rows = [_row(each) | {"name": each["name"] or "(default)"} for each in found]
-            print_table(rows, ("name", "type", "auto_delete", "internal", "arguments"))
-
-    return with_client(options, work)
+    found = list(await client.exchanges())
+    if options.json:
+        print_json(found)
+    else:
+        rows = [_row(each) | {"name": each["name"] or "(default)"} for each in found]
+        print_table(rows, ("name", "type", "auto_delete", "internal", "arguments"))
 
 
 @app.command
-def bindings(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def bindings(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the bindings of an exchange.
 
     Parameters
@@ -99,28 +95,26 @@ def bindings(name: str, /, *, options: Options = Options()) -> int:  # noqa: B00
     name
         Exchange name.
     """
-
-    async def work(client: Client) -> None:
-        found = list(await (await client.exchange(name)).bindings())
-        if options.json:
-            print_json(found)
-        elif found:
-            print_table([_row(each) for each in found], ("destination", "to", "routing_key", "arguments"))
-        else:
-            print_line(f"exchange {name} has no bindings")
-
-    return with_client(options, work)
+    found = list(await (await client.exchange(name)).bindings())
+    if options.json:
+        print_json(found)
+    elif found:
+        print_table([_row(each) for each in found], ("destination", "to", "routing_key", "arguments"))
+    else:
+        print_line(f"exchange {name} has no bindings")
 
 
 @app.command
-def bind(
+@connected
+async def bind(
+    client: Client,
     name: str,
     destination: str,
     /,
     *,
     binding: BindingFlags = BindingFlags(),
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+    options: Options = DEFAULT_OPTIONS,
+) -> None:
     """Route an exchange's matching messages to a queue, topic or exchange.
 
     Parameters
@@ -130,24 +124,22 @@ def bind(
     destination
         Queue, topic or exchange that receives the messages.
     """
-
-    async def work(client: Client) -> None:
-        source, target = await _ends(client, name, destination, binding)
-        await source.bind(target, binding.routing_key, arguments=_arguments(binding.argument))
-        _report(options, {"bound": destination, "exchange": name}, f"bound {destination} to exchange {name}")
-
-    return with_client(options, work)
+    source, target = await _ends(client, name, destination, binding)
+    await source.bind(target, binding.routing_key, arguments=_arguments(binding.argument))
+    emit(options, {"bound": destination, "exchange": name}, f"bound {destination} to exchange {name}")
 
 
 @app.command
-def unbind(
+@connected
+async def unbind(
+    client: Client,
     name: str,
     destination: str,
     /,
     *,
     binding: BindingFlags = BindingFlags(),
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+    options: Options = DEFAULT_OPTIONS,
+) -> None:
     """Remove the binding with exactly this routing key and these arguments, if it exists.
 
     Parameters
@@ -157,23 +149,22 @@ def unbind(
     destination
         Queue, topic or exchange that is bound.
     """
-
-    async def work(client: Client) -> None:
-        removed = 0
-        with suppress(NotFound):
-            source, target = await _ends(client, name, destination, binding)
-            before = len(await source.bindings())
-            await source.unbind(target, binding.routing_key, arguments=_arguments(binding.argument))
-            removed = before  # an auto-delete exchange ends with its last binding
-            removed -= len(await source.bindings())
-        text = f"unbound {destination} from exchange {name}" if removed > 0 else "there is no such binding"
-        _report(options, {"unbound": destination, "exchange": name, "existed": removed > 0}, text)
-
-    return with_client(options, work)
+    removed = 0
+    with suppress(NotFound):
+        source, target = await _ends(client, name, destination, binding)
+        before = len(await source.bindings())
+        await source.unbind(target, binding.routing_key, arguments=_arguments(binding.argument))
+        removed = before  # an auto-delete exchange ends with its last binding
+        removed -= len(await source.bindings())
+    text = f"unbound {destination} from exchange {name}" if removed > 0 else "there is no such binding"
+    emit(options, {"unbound": destination, "exchange": name, "existed": removed > 0}, text)
 
 
 @app.command
-def delete(name: str, /, *, if_unused: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def delete(
+    client: Client, name: str, /, *, if_unused: Flag = False, options: Options = DEFAULT_OPTIONS
+) -> None:
     """Delete an exchange and its bindings, if it exists.
 
     Parameters
@@ -183,17 +174,13 @@ def delete(name: str, /, *, if_unused: Flag = False, options: Options = Options(
     if_unused
         Fail if the exchange has bindings.
     """
-
-    async def work(client: Client) -> None:
-        try:
-            exchange = await client.exchange(name)
-        except NotFound:
-            _report(options, {"deleted": name, "existed": False}, f"there is no exchange {name}")
-        else:
-            await exchange.delete(if_unused=if_unused)
-            _report(options, {"deleted": name, "existed": True}, f"deleted exchange {name}")
-
-    return with_client(options, work)
+    try:
+        exchange = await client.exchange(name)
+    except NotFound:
+        emit(options, {"deleted": name, "existed": False}, f"there is no exchange {name}")
+    else:
+        await exchange.delete(if_unused=if_unused)
+        emit(options, {"deleted": name, "existed": True}, f"deleted exchange {name}")
 
 
 @app.command
@@ -206,7 +193,7 @@ def publish(
     key: str | None = None,
     header: Pairs = None,
     delivery: DeliveryFlags = DeliveryFlags(),  # noqa: B008 - frozen
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Publish a message to an exchange. Fails if no binding matches.
 
@@ -237,7 +224,7 @@ def publish(
                 f"no binding of exchange {name!r} matches the message with routing key {routing_key!r}; it was "
                 "not stored: see `plait exchange bindings`"
             )
-        _report(options, {"copies": copies}, f"published to {copies} {'destination' + 's' * (copies != 1)}")
+        emit(options, {"copies": copies}, f"published to {copies} {'destination' + 's' * (copies != 1)}")
 
     return with_client(options, work)
 
@@ -258,10 +245,3 @@ def _arguments(pairs: list[str] | None) -> dict[str, str]:
 def _row(item: dict[str, Any]) -> dict[str, Any]:
     arguments = item["arguments"]
     return item | {"arguments": json.dumps(arguments, ensure_ascii=False, default=str) if arguments else None}
-
-
-def _report(options: Options, result: dict[str, Any], text: str) -> None:
-    if options.json:
-        print_json(result)
-    else:
-        print_line(text)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from cyclopts import App
 
 from plait import Client
-from plait.cli.common.options import Options
-from plait.cli.common.output import print_json, print_line, print_table
-from plait.cli.common.session import with_client
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
+from plait.cli.common.output import emit, print_json, print_table
+from plait.cli.common.session import connected
 
 app = App(name="group", help="List, describe and delete consumer groups.")
 MEMBER_COLUMNS = ("member", "client", "partitions")
@@ -15,25 +15,23 @@ PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position"
 
 
 @app.command(name="list")
-def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the consumer groups that have members, and the Kafka groups that have offsets."""
-
-    async def work(client: Client) -> None:
-        found = await client.groups()
-        if options.json:
-            print_json(found)
-            return
-        rows = [{**each, "topics": ", ".join(each["topics"])} for each in found]
-        if rows:
-            print_table(rows, ("name", "members", "topics"))
-        else:
-            print("no group has members; join one with: plait consume TOPIC --subscription NAME --group")
-
-    return with_client(options, work)
+    found = await client.groups()
+    if options.json:
+        print_json(found)
+        return
+    rows = [{**each, "topics": ", ".join(each["topics"])} for each in found]
+    if rows:
+        print_table(rows, ("name", "members", "topics"))
+    else:
+        print("no group has members; join one with: plait consume TOPIC --subscription NAME --group")
 
 
 @app.command
-def describe(subscription: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def describe(client: Client, subscription: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show a consumer group's members, partition assignment and lag.
 
     POSITION is the committed offset. To reset it, use `kafka-consumer-groups --reset-offsets` for a Kafka group,
@@ -44,31 +42,28 @@ def describe(subscription: str, /, *, options: Options = Options()) -> int:  # n
     subscription
         Name of the subscription that the group reads.
     """
-
-    async def work(client: Client) -> None:
-        found = await client.describe_group(subscription)
-        if options.json:
-            print_json(found)
-            return
-        partitions = [
-            {**each, "topic": topic["name"], "target_member": each.get("meant_for")}
-            for topic in found["topics"]
-            for each in topic["partitions"]
-        ]
-        members = [
-            {**each, "partitions": sum(one["member"] == each["member"] for one in partitions)}
-            for each in found["members"]
-        ]
-        print_table(members, MEMBER_COLUMNS, f"group {subscription}")
-        print()
-        rows = [{**each, "position": each["position"] if each["position"] >= 0 else None} for each in partitions]
-        print_table(rows, PARTITION_COLUMNS)
-
-    return with_client(options, work)
+    found = await client.describe_group(subscription)
+    if options.json:
+        print_json(found)
+        return
+    partitions = [
+        {**each, "topic": topic["name"], "target_member": each.get("meant_for")}
+        for topic in found["topics"]
+        for each in topic["partitions"]
+    ]
+    members = [
+        {**each, "partitions": sum(one["member"] == each["member"] for one in partitions)}
+        for each in found["members"]
+    ]
+    print_table(members, MEMBER_COLUMNS, f"group {subscription}")
+    print()
+    rows = [{**each, "position": each["position"] if each["position"] >= 0 else None} for each in partitions]
+    print_table(rows, PARTITION_COLUMNS)
 
 
 @app.command
-def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def delete(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Delete a Kafka consumer group that has no members, with its offsets.
 
     For the offsets of any other group, use `plait subscription delete`.
@@ -78,12 +73,5 @@ def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
     name
         Group id.
     """
-
-    async def work(client: Client) -> None:
-        await client.delete_group(name)
-        if options.json:
-            print_json({"deleted": name})
-        else:
-            print_line(f"deleted group {name}")
-
-    return with_client(options, work)
+    await client.delete_group(name)
+    emit(options, {"deleted": name}, f"deleted group {name}")

@@ -10,7 +10,7 @@ from cyclopts import App, Parameter
 from msgspec.structs import asdict
 
 from plait import Client, connect
-from plait.cli.common.options import Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import CLIENT_NAME, usage_error, with_client
 from plait.cli.rabbitmq.definitions import parse_definitions
@@ -22,10 +22,7 @@ app = App(name="import", help="Import another broker's definitions.")
 
 @app.command
 def rabbitmq(
-    file: Annotated[str, Parameter(allow_leading_hyphen=True)],
-    /,
-    *,
-    options: Options = Options(),  # noqa: B008 - frozen
+    file: Annotated[str, Parameter(allow_leading_hyphen=True)], /, *, options: Options = DEFAULT_OPTIONS
 ) -> int:
     """Create the vhosts, exchanges, queues, bindings, users and permissions of a RabbitMQ export.
 

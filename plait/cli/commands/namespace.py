@@ -5,16 +5,17 @@ from __future__ import annotations
 from cyclopts import App
 
 from plait import Client
-from plait.cli.common.options import Flag, Options
-from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import with_client
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
+from plait.cli.common.output import emit, print_json, print_table
+from plait.cli.common.session import connected
 from plait.config.escaping import escape
 
 app = App(name="namespace", help="Manage the namespaces in which users get permissions.")
 
 
 @app.command
-def create(name: str, /, *, adopt: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def create(client: Client, name: str, /, *, adopt: Flag = False, options: Options = DEFAULT_OPTIONS) -> None:
     """Register a namespace, so that permissions in the default namespace do not reach it.
 
     Parameters
@@ -24,37 +25,31 @@ def create(name: str, /, *, adopt: Flag = False, options: Options = Options()) -
     adopt
         Take over the existing queues and topics whose names begin with NAME and a dot.
     """
-
-    async def work(client: Client) -> None:
-        adopted = await client.create_namespace(name, adopt=adopt)
-        if options.json:
-            print_json({"created": name, "adopted": adopted})
-            return
-        print(f"created namespace {name}")
-        for each in adopted:
-            print(escape(f"adopted {each}"))
-
-    return with_client(options, work)
+    adopted = await client.create_namespace(name, adopt=adopt)
+    if options.json:
+        print_json({"created": name, "adopted": adopted})
+        return
+    print(f"created namespace {name}")
+    for each in adopted:
+        print(escape(f"adopted {each}"))
 
 
 @app.command(name="list")
-def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the registered namespaces."""
-
-    async def work(client: Client) -> None:
-        found = list(await client.namespaces())
-        if options.json:
-            print_json(found)
-        elif found:
-            print_table(found, ("name", "queues", "topics"))
-        else:
-            print("no namespaces are registered; add one with: plait namespace create NAME")
-
-    return with_client(options, work)
+    found = list(await client.namespaces())
+    if options.json:
+        print_json(found)
+    elif found:
+        print_table(found, ("name", "queues", "topics"))
+    else:
+        print("no namespaces are registered; add one with: plait namespace create NAME")
 
 
 @app.command
-def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def delete(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Delete an empty namespace and all permissions in it.
 
     Parameters
@@ -62,12 +57,5 @@ def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
     name
         Name of the namespace.
     """
-
-    async def work(client: Client) -> None:
-        await client.delete_namespace(name)
-        if options.json:
-            print_json({"deleted": name})
-        else:
-            print(f"deleted namespace {name}")
-
-    return with_client(options, work)
+    await client.delete_namespace(name)
+    emit(options, {"deleted": name}, f"deleted namespace {name}")

@@ -8,9 +8,9 @@ import anyio
 from cyclopts import App
 
 from plait import Client
-from plait.cli.common.options import Options
-from plait.cli.common.output import print_json
-from plait.cli.common.session import with_client
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
+from plait.cli.common.output import emit
+from plait.cli.common.session import connected
 from plait.config.exit_codes import print_error
 
 app = App(name="node", help="Drain, reactivate and remove nodes.")
@@ -20,7 +20,7 @@ POLL_INTERVAL_S = 0.25
 
 
 @app.command
-def drain(node: int, /, *, wait: bool = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def drain(node: int, /, *, wait: bool = False, options: Options = DEFAULT_OPTIONS) -> int:
     """Move a node's leaderships and replicas to other nodes.
 
     The node gets no new replicas. It keeps any replica that no other node can take.
@@ -36,7 +36,7 @@ def drain(node: int, /, *, wait: bool = False, options: Options = Options()) -> 
 
 
 @app.command
-def activate(node: int, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def activate(node: int, /, *, options: Options = DEFAULT_OPTIONS) -> int:
     """Return a drained node to service, or cancel a removal in progress.
 
     Parameters
@@ -48,7 +48,7 @@ def activate(node: int, /, *, options: Options = Options()) -> int:  # noqa: B00
 
 
 @app.command
-def remove(node: int, /, *, wait: bool = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def remove(node: int, /, *, wait: bool = False, options: Options = DEFAULT_OPTIONS) -> int:
     """Permanently remove a running or dead node from the cluster.
 
     Its replicas are first copied to other nodes. Node IDs are never reused, but the machine can return as a new
@@ -65,23 +65,20 @@ def remove(node: int, /, *, wait: bool = False, options: Options = Options()) ->
     return _set_state(options, node, "leaving", wait=wait)
 
 
-def _set_state(options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool) -> int:
-    async def work(client: Client) -> None:
-        await client.change_node(node, state)
-        warned = ""
-        while state != "active" and not _is_removed(status := await client.cluster_status(), node):
-            if (warning := _warning(status, node, state)) not in ("", warned):
-                print_error(f"warning: {warning}")
-                warned = warning
-            if not wait or _is_drained(status, node):
-                break
-            await anyio.sleep(POLL_INTERVAL_S)
-        if options.json:
-            print_json({"node": node, "state": state})
-        else:
-            print(f"node {node} is {state}" + (": complete" if wait else ""))
-
-    return with_client(options, work)
+@connected
+async def _set_state(
+    client: Client, options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool
+) -> None:
+    await client.change_node(node, state)
+    warned = ""
+    while state != "active" and not _is_removed(status := await client.cluster_status(), node):
+        if (warning := _warning(status, node, state)) not in ("", warned):
+            print_error(f"warning: {warning}")
+            warned = warning
+        if not wait or _is_drained(status, node):
+            break
+        await anyio.sleep(POLL_INTERVAL_S)
+    emit(options, {"node": node, "state": state}, f"node {node} is {state}" + (": complete" if wait else ""))
 
 
 def _warning(status: dict[str, Any], node: int, state: str) -> str:

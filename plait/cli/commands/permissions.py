@@ -8,9 +8,9 @@ from typing import Annotated, Any
 from cyclopts import Parameter
 
 from plait import Client
-from plait.cli.common.options import Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.session import connected, usage_error, with_client
 
 RIGHTS = ("read", "write", "configure")
 Patterns = Annotated[tuple[str, ...], Parameter(metavar="PATTERN", negative="", show_default=False)]
@@ -23,7 +23,7 @@ def grant(
     read: Patterns = (),
     write: Patterns = (),
     configure: Patterns = (),
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Add permissions in the namespace given by --namespace.
 
@@ -50,15 +50,17 @@ def grant(
     return with_client(options, work)
 
 
-def revoke(
+@connected
+async def revoke(
+    client: Client,
     name: str,
     /,
     *,
     read: Patterns = (),
     write: Patterns = (),
     configure: Patterns = (),
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+    options: Options = DEFAULT_OPTIONS,
+) -> None:
     """Remove permissions in the namespace given by --namespace; without patterns, all of them.
 
     Parameters
@@ -72,14 +74,10 @@ def revoke(
     configure
         Configure pattern to remove.
     """
-
-    async def work(client: Client) -> None:
-        if read or write or configure:
-            _report(options, name, await client.revoke(name, read=read, write=write, configure=configure))
-        else:
-            _report(options, name, await client.revoke(name))
-
-    return with_client(options, work)
+    if read or write or configure:
+        _report(options, name, await client.revoke(name, read=read, write=write, configure=configure))
+    else:
+        _report(options, name, await client.revoke(name))
 
 
 def print_users(users: Sequence[Mapping[str, Any]]) -> None:

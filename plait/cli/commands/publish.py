@@ -13,7 +13,16 @@ from cyclopts import Parameter
 from plait import BadRequest, Client, Message, PlaitError, Producer, Queue, Topic
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
-from plait.cli.common.options import NOT_GIVEN, Flag, Options, Pairs, Size, flags_given, parse_header
+from plait.cli.common.options import (
+    DEFAULT_OPTIONS,
+    NOT_GIVEN,
+    Flag,
+    Options,
+    Pairs,
+    Size,
+    flags_given,
+    parse_header,
+)
 from plait.cli.common.output import Progress, print_json, print_line
 from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
@@ -43,7 +52,7 @@ def publish(
     ndjson: Flag = False,
     batch: Size = NOT_GIVEN,
     delivery: DeliveryFlags = DeliveryFlags(),  # noqa: B008 - frozen
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Publish MESSAGE, or each line of a file, to a queue or topic.
 

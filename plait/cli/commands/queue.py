@@ -9,7 +9,7 @@ from cyclopts import App
 from plait.cli.commands import browse, queue_admin, resource
 from plait.cli.commands.resource import add_commands
 from plait.cli.common.delivery_options import DispatchFlags, TimingFlags
-from plait.cli.common.options import NOT_GIVEN, Duration, Options, Pairs, Size
+from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options, Pairs, Size
 
 app = App(name="queue", help="Manage queues and their messages.")
 app.command(queue_admin.purge)
@@ -35,7 +35,7 @@ def create(
     setting: Pairs = None,
     timing: TimingFlags = TimingFlags(),  # noqa: B008 - frozen
     dispatch: DispatchFlags = DispatchFlags(),  # noqa: B008 - frozen
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Create a queue. Succeeds if it already exists with the settings given.
 
@@ -96,7 +96,7 @@ add_commands(
 
 
 @app.command
-def pause(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def pause(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
     """Pause delivery. The queue still accepts publishes, and delivered messages can still be acknowledged.
 
     Parameters
@@ -108,7 +108,7 @@ def pause(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 -
 
 
 @app.command
-def resume(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def resume(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
     """Resume delivery from a paused queue.
 
     Parameters

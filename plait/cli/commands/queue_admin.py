@@ -11,15 +11,15 @@ from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
-from plait.cli.common.options import Duration, Flag, HiddenAlias, Options
-from plait.cli.common.output import Progress, print_json, print_line
-from plait.cli.common.session import confirm, usage_error, with_client
+from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, HiddenAlias, Options
+from plait.cli.common.output import Progress, emit, print_json
+from plait.cli.common.session import confirm, connected, usage_error, with_client
 from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
 from plait.config.escaping import escape
 
 
-def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Options = DEFAULT_OPTIONS) -> int:
     """Delete all messages of a queue except those delivered and awaiting acknowledgement.
 
     The queue, its settings and messages published after the purge are kept.
@@ -39,10 +39,7 @@ def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Opt
 
     async def work(client: Client) -> None:
         records = await (await client.queue(name, create=False)).purge(leased=leased)
-        if options.json:
-            print_json({"purged": name, "records": records})
-        else:
-            print_line(f"queue {name}: {records:,} messages removed")
+        emit(options, {"purged": name, "records": records}, f"queue {name}: {records:,} messages removed")
 
     return with_client(options, work)
 
@@ -55,7 +52,7 @@ def claim(
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
     ack: Flag = False,
     take: HiddenAlias = False,  # alias of --ack
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Requeue messages that stalled consumers have received but not acknowledged.
 
@@ -77,33 +74,32 @@ def claim(
     return run_claim(consumer, f"queue {name}", idle, max_, ack or take, options)
 
 
-def run_claim(
+@connected
+async def run_claim(
+    client: Client,
     open_consumer: Callable[[Client], Awaitable[Consumer]],
     label: str,
     idle: int | None,
     max_: int,
     ack: bool,
     options: Options,
-) -> int:
+) -> None:
     """Requeue or acknowledge stalled consumers' messages. `open_consumer` must use prefetch=0."""
-
-    async def work(client: Client) -> None:
-        async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
-            claimed = await consumer.claim(idle_s=(idle or 0) / 1_000, limit=max_, counts=False)
-            printer = Printer(None, options.json)
-            for _ in claimed if ack else ():
-                message = await anext(consumer)
-                printer.write(message)
-                message.ack_soon()
-            await consumer.flush()
-        if ack:
-            return
-        if options.json:
-            print_json({"claimed": label.partition(" ")[2], "records": len(claimed)})
-        else:
-            print_line(f"{label}: {len(claimed):,} messages requeued")
-
-    return with_client(options, work)
+    async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
+        claimed = await consumer.claim(idle_s=(idle or 0) / 1_000, limit=max_, counts=False)
+        printer = Printer(None, options.json)
+        for _ in claimed if ack else ():
+            message = await anext(consumer)
+            printer.write(message)
+            message.ack_soon()
+        await consumer.flush()
+    if ack:
+        return
+    emit(
+        options,
+        {"claimed": label.partition(" ")[2], "records": len(claimed)},
+        f"{label}: {len(claimed):,} messages requeued",
+    )
 
 
 def redrive(
@@ -117,7 +113,7 @@ def redrive(
     no_wait: Flag = False,
     status: Flag = False,
     stop: Flag = False,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Move dead letters back to their source queues and shared subscriptions.
 

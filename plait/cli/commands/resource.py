@@ -11,9 +11,9 @@ from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
-from plait.cli.common.options import NOT_GIVEN, Options
-from plait.cli.common.output import print_json, print_line, print_table
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
+from plait.cli.common.output import emit, print_json, print_line, print_table
+from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.client import broker_warnings, dead_letter
 from plait.config.exit_codes import print_error
@@ -68,63 +68,53 @@ def create(
     async def work(client: Client) -> None:
         created = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
         found = await created.describe()
-        if options.json:
-            print_json(found.details)
-        else:
-            print_line(f"{kind} {name} is ready with {_pluralize(found.partitions, 'partition')}")
+        emit(options, found.details, f"{kind} {name} is ready with {_pluralize(found.partitions, 'partition')}")
         await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
 
 
-def list_all(options: Options, kind: Kind) -> int:
-    async def work(client: Client) -> None:
-        found = await client.list(kind)
-        if options.json:
-            print_json([each.details for each in found])
-        elif found:
-            print_table([_row(each) for each in found], LIST_COLUMNS[kind])
-        else:
-            print(f"no {kind}s; create one with: plait {kind} create NAME")
-        warnings.warn_failures(partition for each in found for partition in _partitions(each))
-
-    return with_client(options, work)
+@connected
+async def list_all(client: Client, options: Options, kind: Kind) -> None:
+    found = await client.list(kind)
+    if options.json:
+        print_json([each.details for each in found])
+    elif found:
+        print_table([_row(each) for each in found], LIST_COLUMNS[kind])
+    else:
+        print(f"no {kind}s; create one with: plait {kind} create NAME")
+    warnings.warn_failures(partition for each in found for partition in _partitions(each))
 
 
-def describe(options: Options, kind: Kind, name: str) -> int:
+@connected
+async def describe(client: Client, options: Options, kind: Kind, name: str) -> None:
     """Print the settings, partitions and subscriptions of a queue or topic."""
-
-    async def work(client: Client) -> None:
-        await require_quorum(client, name)
-        item = await open_existing(client, kind, name)
-        found = await item.describe()
-        subscriptions = await item.subscriptions() if isinstance(item, Topic) else []
-        if found.details.get("dead_letter_missing"):
-            warnings.warn_missing_target(found.settings["dead_letter"], f"queue {name}")
-        warnings.warn_missing_targets(subscriptions)
-        if options.json:
-            print_json({**found.details, "subscriptions": subscriptions})
-            return
-        settings = [{"setting": key, "value": format_setting(key, value)} for key, value in found.settings.items()]
-        print_table(settings, ("setting", "value"), f"{kind} {name}")
+    await require_quorum(client, name)
+    item = await open_existing(client, kind, name)
+    found = await item.describe()
+    subscriptions = await item.subscriptions() if isinstance(item, Topic) else []
+    if found.details.get("dead_letter_missing"):
+        warnings.warn_missing_target(found.settings["dead_letter"], f"queue {name}")
+    warnings.warn_missing_targets(subscriptions)
+    if options.json:
+        print_json({**found.details, "subscriptions": subscriptions})
+        return
+    settings = [{"setting": key, "value": format_setting(key, value)} for key, value in found.settings.items()]
+    print_table(settings, ("setting", "value"), f"{kind} {name}")
+    print()
+    print_table(_partitions(found), PARTITION_COLUMNS[kind])
+    for line in _pending_dead_letters(found):
         print()
-        print_table(_partitions(found), PARTITION_COLUMNS[kind])
-        for line in _pending_dead_letters(found):
-            print()
-            print_line(line)
-        if kind == "queue" and found.discarded:
-            print(f"\ndiscarded: {format_discards(found.discarded)}")
-        if subscriptions:
-            print()
-            print_table(
-                [_subscription(each) for each in subscriptions], ("subscription", "kind", "lag", "discarded")
-            )
-        print_stuck(found.stuck, f"{kind} {name}")
-        for each in subscriptions:
-            own = [reason for reason in each.get("stuck", ()) if reason not in found.stuck]
-            print_stuck(own, f"subscription {each['subscription']}")
-
-    return with_client(options, work)
+        print_line(line)
+    if kind == "queue" and found.discarded:
+        print(f"\ndiscarded: {format_discards(found.discarded)}")
+    if subscriptions:
+        print()
+        print_table([_subscription(each) for each in subscriptions], ("subscription", "kind", "lag", "discarded"))
+    print_stuck(found.stuck, f"{kind} {name}")
+    for each in subscriptions:
+        own = [reason for reason in each.get("stuck", ()) if reason not in found.stuck]
+        print_stuck(own, f"subscription {each['subscription']}")
 
 
 def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: int) -> int:
@@ -144,19 +134,13 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
     return with_client(options, work)
 
 
-def delete(options: Options, kind: Kind, name: str) -> int:
+@connected
+async def delete(client: Client, options: Options, kind: Kind, name: str) -> None:
     """Delete a queue or topic. Fails if `kind` is "queue" but `name` is a topic, or the reverse."""
-
-    async def work(client: Client) -> None:
-        item = await open_existing(client, kind, name)
-        await item.delete()
-        if options.json:
-            print_json({"deleted": name})
-        else:
-            print_line(f"deleted {kind} {name}")
-        await warnings.warn_deleted_target(client, name)
-
-    return with_client(options, work)
+    item = await open_existing(client, kind, name)
+    await item.delete()
+    emit(options, {"deleted": name}, f"deleted {kind} {name}")
+    await warnings.warn_deleted_target(client, name)
 
 
 async def warn_missing_dead_letter_queue(client: Client, queue: str | None) -> None:
@@ -285,11 +269,11 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
     """Register the shared commands on the queue or topic app. The keyword arguments are fragments of help text."""
 
     @app.command(name="list", help=f"List all {kind}s{listed}.")
-    def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    def list_(*, options: Options = DEFAULT_OPTIONS) -> int:
         return list_all(options, kind)
 
     @app.command(name="describe", help=f"Show a {kind}'s {shown}.")
-    def describe_(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    def describe_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Describe a queue or topic.
 
         Parameters
@@ -306,7 +290,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         *,
         partitions: int = 0,
         replicas: int = 0,
-        options: Options = Options(),  # noqa: B008 - frozen
+        options: Options = DEFAULT_OPTIONS,
     ) -> int:
         """Resize a queue or topic.
 
@@ -326,7 +310,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         name: str,
         /,
         *settings: str,
-        options: Options = Options(),  # noqa: B008 - frozen
+        options: Options = DEFAULT_OPTIONS,
     ) -> int:
         """Change the settings of a queue or topic.
 
@@ -340,7 +324,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return change(options, kind, name, settings)
 
     @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
-    def delete_(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    def delete_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Delete a queue or topic.
 
         Parameters
@@ -373,14 +357,12 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int
     return with_client(options, work)
 
 
-def pause(options: Options, name: str, *, paused: bool) -> int:
-    async def work(client: Client) -> None:
-        await open_existing(client, "queue", name)
-        found = await client.change(name, paused=paused)
-        if options.json:
-            print_json(found.details)
-        else:
-            summary = "paused" if paused else "resumed"
-            print_line(f"{summary} queue {name}")
-
-    return with_client(options, work)
+@connected
+async def pause(client: Client, options: Options, name: str, *, paused: bool) -> None:
+    await open_existing(client, "queue", name)
+    found = await client.change(name, paused=paused)
+    if options.json:
+        print_json(found.details)
+    else:
+        summary = "paused" if paused else "resumed"
+        print_line(f"{summary} queue {name}")

@@ -24,9 +24,17 @@ from plait.cli.commands.resource import (
     warn_missing_dead_letter_queue,
 )
 from plait.cli.common.filter_options import FilterFlags
-from plait.cli.common.options import NOT_GIVEN, Duration, Flag, HiddenAlias, Options, parse_position
-from plait.cli.common.output import print_json, print_line, print_table
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.options import (
+    DEFAULT_OPTIONS,
+    NOT_GIVEN,
+    Duration,
+    Flag,
+    HiddenAlias,
+    Options,
+    parse_position,
+)
+from plait.cli.common.output import emit, print_json, print_line, print_table
+from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
 from plait.client.browse import Browsable
@@ -49,7 +57,8 @@ Kind = Literal["stream", "shared"]
 
 
 @app.command(name="list")
-def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def list_(client: Client, topic: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List a topic's subscriptions with their backlogs and offsets.
 
     Parameters
@@ -57,26 +66,23 @@ def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
     topic
         Topic name.
     """
-
-    async def work(client: Client) -> None:
-        found = await (await client.topic(topic, create=False)).subscriptions()
-        if options.json:
-            print_json(found)
-        elif found:
-            print_table([_row(each) for each in found], COLUMNS)
-        else:
-            print_line(
-                f"topic {topic} has no subscriptions; "
-                f"create one with: plait subscription create {shlex.quote(topic)} NAME"
-            )
-        warn_failures(found)
-        warn_missing_targets(found)
-
-    return with_client(options, work)
+    found = await (await client.topic(topic, create=False)).subscriptions()
+    if options.json:
+        print_json(found)
+    elif found:
+        print_table([_row(each) for each in found], COLUMNS)
+    else:
+        print_line(
+            f"topic {topic} has no subscriptions; "
+            f"create one with: plait subscription create {shlex.quote(topic)} NAME"
+        )
+    warn_failures(found)
+    warn_missing_targets(found)
 
 
 @app.command
-def describe(topic: str, name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def describe(client: Client, topic: str, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show a subscription's backlog and offsets, and why it is stuck.
 
     Parameters
@@ -86,24 +92,20 @@ def describe(topic: str, name: str, /, *, options: Options = Options()) -> int: 
     name
         Subscription name. Subscriptions of different kinds can share one, so JSON output is a list.
     """
-
-    async def work(client: Client) -> None:
-        await require_quorum(client, topic)
-        listed = await (await client.topic(topic, create=False)).subscriptions()
-        found = [each for each in listed if each["subscription"] == name]
-        if not found:
-            advice = f"list them with: plait subscription list {shlex.quote(topic)}"
-            raise NotFound(f"topic {topic} has no subscription {name!r}; {advice}")
-        if options.json:
-            print_json(found)
-        else:
-            print_table([_row(each) for each in found], COLUMNS)
-            for each in found:
-                print_stuck(each.get("stuck", ()), f"subscription {name}")
-        warn_failures(found)
-        warn_missing_targets(found)
-
-    return with_client(options, work)
+    await require_quorum(client, topic)
+    listed = await (await client.topic(topic, create=False)).subscriptions()
+    found = [each for each in listed if each["subscription"] == name]
+    if not found:
+        advice = f"list them with: plait subscription list {shlex.quote(topic)}"
+        raise NotFound(f"topic {topic} has no subscription {name!r}; {advice}")
+    if options.json:
+        print_json(found)
+    else:
+        print_table([_row(each) for each in found], COLUMNS)
+        for each in found:
+            print_stuck(each.get("stuck", ()), f"subscription {name}")
+    warn_failures(found)
+    warn_missing_targets(found)
 
 
 @app.command
@@ -116,7 +118,7 @@ def create(
     max_deliveries: int | None = None,
     dead_letter: str | None = None,
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Create a shared subscription, which is consumed like a queue.
 
@@ -147,17 +149,14 @@ def create(
         created = await (await client.topic(topic, create=False)).create_subscription(
             name, from_=start, **shared_options
         )
-        if options.json:
-            print_json(created)
-        else:
-            print_line(f"subscription {name} of topic {topic} is ready")
+        emit(options, created, f"subscription {name} of topic {topic} is ready")
         await warn_missing_dead_letter_queue(client, dead_letter)
 
     return with_client(options, work)
 
 
 @app.command(name="set")
-def set_(topic: str, name: str, /, *settings: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def set_(topic: str, name: str, /, *settings: str, options: Options = DEFAULT_OPTIONS) -> int:
     """Change a shared subscription's settings, for example: max_deliveries=5 dead_letter=failed.
 
     Parameters
@@ -189,14 +188,10 @@ def set_(topic: str, name: str, /, *settings: str, options: Options = Options())
 
 
 @app.command
-def delete(
-    topic: str,
-    name: str,
-    /,
-    *,
-    kind: Kind | None = None,
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+@connected
+async def delete(
+    client: Client, topic: str, name: str, /, *, kind: Kind | None = None, options: Options = DEFAULT_OPTIONS
+) -> None:
     """Delete a subscription and notify its consumers.
 
     Parameters
@@ -208,15 +203,8 @@ def delete(
     kind
         Subscription type: stream (stored offsets) or shared (queue-like). Needed only if NAME exists as both.
     """
-
-    async def work(client: Client) -> None:
-        await (await client.topic(topic, create=False)).delete_subscription(name, kind=kind)
-        if options.json:
-            print_json({"deleted": name})
-        else:
-            print_line(f"deleted subscription {name} of topic {topic}")
-
-    return with_client(options, work)
+    await (await client.topic(topic, create=False)).delete_subscription(name, kind=kind)
+    emit(options, {"deleted": name}, f"deleted subscription {name} of topic {topic}")
 
 
 @app.command
@@ -228,7 +216,7 @@ def seek(
     *,
     partition: int | None = None,
     kind: Kind | None = None,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Move a subscription's position to replay or skip messages. Consumers may stay connected.
 
@@ -283,7 +271,7 @@ def peek(
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = DEFAULT_PEEK_LIMIT,
     after: str | None = None,
     filters: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Show a shared subscription's messages without consuming them.
 
@@ -314,7 +302,7 @@ def pending(
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = 1_000,
     partition: int | None = None,
     after: str | None = None,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Show a shared subscription's leased (unacknowledged) messages by consumer.
 
@@ -339,15 +327,7 @@ def pending(
 
 
 @app.command
-def trace(
-    topic: str,
-    name: str,
-    offset: int,
-    /,
-    *,
-    partition: int = 0,
-    options: Options = Options(),  # noqa: B008 - frozen
-) -> int:
+def trace(topic: str, name: str, offset: int, /, *, partition: int = 0, options: Options = DEFAULT_OPTIONS) -> int:
     """Show a message's state and delivery history in a shared subscription.
 
     Parameters
@@ -374,7 +354,7 @@ def claim(
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
     ack: Flag = False,
     take: HiddenAlias = False,  # alias of --ack
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Requeue a shared subscription's messages that stalled consumers have not acknowledged.
 

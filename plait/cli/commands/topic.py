@@ -8,7 +8,7 @@ from cyclopts import App
 
 from plait.cli.commands import resource
 from plait.cli.commands.resource import add_commands
-from plait.cli.common.options import NOT_GIVEN, Duration, Options, Pairs, Size
+from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options, Pairs, Size
 
 app = App(name="topic", help="Manage topics.")
 
@@ -26,7 +26,7 @@ def create(
     compact_lag: Duration = NOT_GIVEN,
     max_record_bytes: Size = NOT_GIVEN,
     setting: Pairs = None,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Create a topic. Succeeds if it already exists with the settings given.
 

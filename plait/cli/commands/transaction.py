@@ -5,9 +5,9 @@ from __future__ import annotations
 from cyclopts import App
 
 from plait import Client
-from plait.cli.common.options import Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import with_client
+from plait.cli.common.session import connected
 
 app = App(name="transaction", help="List, describe and abort transactions.")
 COLUMNS = ("name", "state", "producer_id", "epoch", "timeout_ms", "partitions", "reason")
@@ -24,23 +24,21 @@ def _print(found: list[dict[str, object]]) -> None:
 
 
 @app.command(name="list")
-def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the transactions in progress."""
-
-    async def work(client: Client) -> None:
-        found = list(await client.transactions())
-        if options.json:
-            print_json(found)
-        elif found:
-            _print(found)
-        else:
-            print("no transactions in progress")
-
-    return with_client(options, work)
+    found = list(await client.transactions())
+    if options.json:
+        print_json(found)
+    elif found:
+        _print(found)
+    else:
+        print("no transactions in progress")
 
 
 @app.command
-def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def describe(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show the state, partitions and abort reason of the latest transaction with this name.
 
     Parameters
@@ -48,19 +46,16 @@ def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B00
     name
         Transaction name, as shown by `plait transaction list`.
     """
-
-    async def work(client: Client) -> None:
-        found = await client.describe_transaction(name)
-        if options.json:
-            print_json(found)
-        else:
-            _print([found])
-
-    return with_client(options, work)
+    found = await client.describe_transaction(name)
+    if options.json:
+        print_json(found)
+    else:
+        _print([found])
 
 
 @app.command
-def abort(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def abort(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Abort any client's transaction by name. Has no effect if it is already committing or has ended.
 
     Parameters
@@ -68,12 +63,8 @@ def abort(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 -
     name
         Transaction name, as shown by `plait transaction list`.
     """
-
-    async def work(client: Client) -> None:
-        found = await client.abort_transaction(name)
-        if options.json:
-            print_json(found)
-        else:
-            _print([found])
-
-    return with_client(options, work)
+    found = await client.abort_transaction(name)
+    if options.json:
+        print_json(found)
+    else:
+        _print([found])

@@ -12,10 +12,9 @@ from cyclopts import App, Parameter
 from plait import BadRequest, Client
 from plait.cli.commands import access_keys
 from plait.cli.commands.permissions import grant, print_users, revoke
-from plait.cli.common.options import Flag, Options
-from plait.cli.common.output import print_json
-from plait.cli.common.session import usage_error, with_client
-from plait.config.escaping import escape
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
+from plait.cli.common.output import emit, print_json
+from plait.cli.common.session import connected, usage_error, with_client
 from plait.password_file import read_password, read_password_file
 
 app = App(name="user", help="Manage users and their permissions.")
@@ -40,7 +39,7 @@ def create(
     *,
     password_file: PasswordFile = None,
     administrator: Flag = False,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Create a user, who has no permissions until you grant some.
 
@@ -54,34 +53,27 @@ def create(
 
     async def work(client: Client, password: str) -> None:
         await client.create_user(name, password, administrator=administrator)
-        _report(options, {"created": name}, f"created user {name}")
+        emit(options, {"created": name}, f"created user {name}")
 
     return _with_new_password(options, password_file, work)
 
 
 @app.command(name="list")
-def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the users and their permissions."""
-
-    async def work(client: Client) -> None:
-        found = list(await client.users())
-        if options.json:
-            print_json(found)
-        elif found:
-            print_users(found)
-        else:
-            print("no users")
-
-    return with_client(options, work)
+    found = list(await client.users())
+    if options.json:
+        print_json(found)
+    elif found:
+        print_users(found)
+    else:
+        print("no users")
 
 
 @app.command
 def passwd(
-    name: str | None = None,
-    /,
-    *,
-    password_file: PasswordFile = None,
-    options: Options = Options(),  # noqa: B008 - frozen
+    name: str | None = None, /, *, password_file: PasswordFile = None, options: Options = DEFAULT_OPTIONS
 ) -> int:
     """Change a password, and close the user's connections.
 
@@ -94,13 +86,14 @@ def passwd(
     async def work(client: Client, password: str) -> None:
         await client.change_password(password, user=name)
         user = client.user if name is None else name
-        _report(options, {"changed": user}, f"changed the password of user {user}")
+        emit(options, {"changed": user}, f"changed the password of user {user}")
 
     return _with_new_password(options, password_file, work)
 
 
 @app.command
-def promote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def promote(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Make a user an administrator, who may do everything.
 
     Parameters
@@ -108,16 +101,13 @@ def promote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008
     name
         User name.
     """
-
-    async def work(client: Client) -> None:
-        await client.set_administrator(name, True)
-        _report(options, {"promoted": name}, f"user {name} is an administrator")
-
-    return with_client(options, work)
+    await client.set_administrator(name, True)
+    emit(options, {"promoted": name}, f"user {name} is an administrator")
 
 
 @app.command
-def demote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def demote(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Limit an administrator to the permissions that it was granted.
 
     Parameters
@@ -125,16 +115,13 @@ def demote(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
     name
         User name.
     """
-
-    async def work(client: Client) -> None:
-        await client.set_administrator(name, False)
-        _report(options, {"demoted": name}, f"user {name} is not an administrator")
-
-    return with_client(options, work)
+    await client.set_administrator(name, False)
+    emit(options, {"demoted": name}, f"user {name} is not an administrator")
 
 
 @app.command
-def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+@connected
+async def delete(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Delete a user with its permissions and access keys, and close its connections.
 
     Parameters
@@ -142,12 +129,8 @@ def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
     name
         User name.
     """
-
-    async def work(client: Client) -> None:
-        await client.delete_user(name)
-        _report(options, {"deleted": name}, f"deleted user {name}")
-
-    return with_client(options, work)
+    await client.delete_user(name)
+    emit(options, {"deleted": name}, f"deleted user {name}")
 
 
 def _with_new_password(options: Options, path: str | None, work: Callable[[Client, str], Awaitable[None]]) -> int:
@@ -170,10 +153,3 @@ def _new_password(path: str | None) -> str:
     except (EOFError, UnicodeError):
         raise BadRequest("no valid password was entered; nothing was done") from None
     raise BadRequest("the two passwords differ; nothing was done")
-
-
-def _report(options: Options, result: dict[str, str], text: str) -> None:
-    if options.json:
-        print_json(result)
-    else:
-        print(escape(text))

@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 from cyclopts import Parameter
 
 from plait import PlaitError, SettingInvalid, Worker
-from plait.cli.common.options import Duration, Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Options
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 from plait.worker.app import DRAIN_TIMEOUT_S, LOG_FORMAT
@@ -31,7 +31,7 @@ def worker(
     log_level: Annotated[
         str | None, Parameter(metavar="LEVEL", help="Minimum log level: debug, info (default), warning or error.")
     ] = None,
-    options: Options = Options(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     if options.timeout is not None or options.json:
         return usage_error("a worker runs until it is stopped and prints no result; omit --timeout and --json")

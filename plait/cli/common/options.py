@@ -53,6 +53,9 @@ class Options:
     json: Annotated[bool, Parameter(negative="", show_default=False, help="Print JSON.")] = False
 
 
+DEFAULT_OPTIONS = Options()
+
+
 @Parameter(name="*", group=GLOBAL_GROUP)
 @dataclass(frozen=True)
 class ClusterOptions(Options):

@@ -11,6 +11,7 @@ from typing import Any, TextIO
 
 import msgspec
 
+from plait.cli.common.options import Options
 from plait.config.escaping import escape, escape_json
 
 RIGHT = "right"
@@ -24,6 +25,14 @@ def print_json(value: Any, file: TextIO | None = None) -> None:
 def print_line(text: str) -> None:
     """Print one line that may contain names, escaping control characters."""
     print(escape(text))
+
+
+def emit(options: Options, result: Any, line: str) -> None:
+    """Print `result` if the user passed --json, otherwise `line`."""
+    if options.json:
+        print_json(result)
+    else:
+        print_line(line)
 
 
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from functools import wraps
+from typing import Concatenate, ParamSpec
 
 import trio
 
@@ -16,6 +19,22 @@ from plait.config import exit_codes
 from plait.config.escaping import escape
 
 CLIENT_NAME = "plait command line"
+P = ParamSpec("P")
+
+
+def connected(command: Callable[Concatenate[Client, P], Awaitable[None]]) -> Callable[P, int]:
+    """Run a command `with_client`, using its `options` argument. Callers and cyclopts do not see the client."""
+    signature = inspect.signature(command)
+    signature = signature.replace(parameters=list(signature.parameters.values())[1:], return_annotation=int)
+
+    @wraps(command)
+    def run(*args: P.args, **kwargs: P.kwargs) -> int:
+        given = signature.bind(*args, **kwargs)
+        given.apply_defaults()
+        return with_client(given.arguments["options"], lambda client: command(client, *args, **kwargs))
+
+    run.__signature__ = signature  # type: ignore[attr-defined]  # read by inspect.signature
+    return run
 
 
 def with_client(
@@ -25,7 +44,7 @@ def with_client(
 
     reached = False
 
-    async def connected() -> None:
+    async def connect_and_work() -> None:
         nonlocal reached
         async with connect(options.server, namespace=options.namespace, name=CLIENT_NAME) as client:
             reached = True
@@ -33,10 +52,10 @@ def with_client(
 
     async def run_with_timeout() -> None:
         if options.timeout is None:
-            await _interruptible(connected, stop_signals)
+            await _interruptible(connect_and_work, stop_signals)
         else:
             with trio.fail_after(options.timeout):
-                await _interruptible(connected, stop_signals)
+                await _interruptible(connect_and_work, stop_signals)
 
     try:
         trio.run(run_with_timeout)
