@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import trio
 
@@ -17,11 +17,8 @@ from gateways.amqp import frames, methods
 from gateways.amqp.codec import Method, encode_method, name_of
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.parser import Command, Publish
+from gateways.amqp.session import Session
 from replication.runtime.promise import Promise, all_of
-
-if TYPE_CHECKING:
-    from gateways.amqp.session import Session
-    from gateways.amqp.tx import Transaction
 
 Handlers = Mapping[type[Any], Callable[["Channel", Any], Awaitable[None] | None]]
 
@@ -60,8 +57,11 @@ class _Drain(Method, frozen=True):
 
 
 class Channel:
+    """Implements `SessionChannel`."""
+
     __slots__ = (
         "_backlog",
+        "_handlers",
         "_running",
         "_states",
         "broker",
@@ -70,10 +70,10 @@ class Channel:
         "number",
         "released",
         "session",
-        "transaction",
+        "transactional",
     )
 
-    def __init__(self, session: Session, number: int) -> None:
+    def __init__(self, handlers: Handlers, session: Session, number: int) -> None:
         self.session = session
         self.broker = session.broker
         self.number = number
@@ -82,8 +82,9 @@ class Channel:
         """Resolves when the channel has closed and its states have released everything."""
         self.last_queue = ""
         """The queue most recently declared on this channel."""
-        self.transaction: Transaction | None = None
-        """Set once the client has sent tx.select."""
+        self.transactional = False
+        """Whether the client has sent tx.select."""
+        self._handlers = handlers
         self._states: dict[type[ChannelState], ChannelState] = {}
         self._backlog: deque[tuple[Command, int]] | None = None
         """The commands that wait for a running handler. None if no handler is running."""
@@ -199,7 +200,7 @@ class Channel:
             return None
 
     def _handle(self, command: Command) -> Awaitable[None] | None:
-        handler = self.session.handlers.get(type(command))
+        handler = self._handlers.get(type(command))
         if handler is None:
             raise AmqpError(Code.COMMAND_INVALID, f"unexpected method '{name_of(_method_of(command))}'")
         return handler(self, command)

@@ -34,7 +34,7 @@ class PublishTracker(ChannelState):
         self._flow = FlowControl(self._on_wait, unacknowledged=True)
 
     def add(self, publish: Publish, store: Store, size_bytes: int) -> None:
-        if self._flow.unacknowledged and (self.confirming or self.channel.transaction is not None):
+        if self._flow.unacknowledged and (self.confirming or self.channel.transactional):
             self._flow = self._flow._replace(unacknowledged=False)
         promise = store(self._flow)
         self._pending.append((publish, size_bytes, promise))
@@ -113,10 +113,10 @@ class PublishTracker(ChannelState):
         if not (isinstance(error, PlaitError) and error.retriable):
             raise error
         if not self.confirming:
-            if self.channel.transaction is None and is_queue_full(error):
+            if not self.channel.transactional and is_queue_full(error):
                 return  # dropped, as in RabbitMQ; the queue counts it
             cause = self.channel.broker.names.text(error.message)
-            prefix = "a message was refused" if self.channel.transaction is None else "partial tx completion"
+            prefix = "partial tx completion" if self.channel.transactional else "a message was refused"
             raise AmqpError(Code.PRECONDITION_FAILED, f"{prefix}: {cause}")
         self._confirm(1, False)
 

@@ -10,6 +10,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
+from gateways.amqp.tx import Transaction
 from plait.wire.queue_arguments import declared_arguments, is_quorum
 from replication.runtime.promise import all_of
 
@@ -79,7 +80,7 @@ def _settle(channel: Channel, tag: int, multiple: bool, action: str) -> None:
     consumers = channel.state(Consumers)
     unacked = consumers.unacked
     taken = unacked.take(tag, multiple)
-    if channel.transaction is None:
+    if not channel.transactional:
         consumers.settle(taken, action)
         return
 
@@ -89,7 +90,7 @@ def _settle(channel: Channel, tag: int, multiple: bool, action: str) -> None:
 
     if taken:
         unacked.reserve(taken)
-        channel.transaction.add_settlement(commit, unacked.roll_back)
+        channel.state(Transaction).add_settlement(commit, unacked.roll_back)
 
 
 def _ack(channel: Channel, method: methods.BasicAck) -> None:

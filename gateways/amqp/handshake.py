@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import platform
-from typing import TYPE_CHECKING
+from functools import partial
 
 from gateways.amqp import methods
 from gateways.amqp.codec import Method, name_of
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S
 from gateways.amqp.parser import Command
+from gateways.amqp.session import Session
 from gateways.amqp.tables import MALFORMED, decode_table
 from node.broker import BrokerSession
 from plait.version import __version__
 from plait.wire.errors import AuthenticationFailed, NameInvalid, PermissionDenied
-
-if TYPE_CHECKING:
-    from gateways.amqp.session import Session
 
 CAPABILITIES = (
     "publisher_confirms",
@@ -41,12 +39,11 @@ def start(session: Session) -> None:
         "version": __version__,
     }
     session.send(methods.ConnectionStart(0, 9, properties, b"PLAIN AMQPLAIN", b"en_US"))
-    session.expected = methods.ConnectionStartOk
+    session.handshake_step = partial(_advance, methods.ConnectionStartOk)
 
 
-def advance(session: Session, channel: int, command: Command) -> None:
+def _advance(expected: type[Method], session: Session, channel: int, command: Command) -> None:
     """Process the client's next step. Raises AmqpError."""
-    expected: type[Method] = session.expected or methods.ConnectionStartOk
     if channel or type(command) is not expected:
         raise AmqpError(Code.COMMAND_INVALID, f"expected '{name_of(expected)}' on channel 0")
     if isinstance(command, methods.ConnectionStartOk):
@@ -76,7 +73,7 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
             "For details see the broker logfile.",
         ) from None
     session.send(methods.ConnectionTune(CHANNELS_MAX, FRAME_BYTES_MAX, HEARTBEAT_S))
-    session.expected = methods.ConnectionTuneOk
+    session.handshake_step = partial(_advance, methods.ConnectionTuneOk)
 
 
 def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str]:
@@ -98,7 +95,7 @@ def _tune(session: Session, method: methods.ConnectionTuneOk) -> None:
     session.channel_max = _negotiated("channel_max", method.channel_max, 1, CHANNELS_MAX)
     session.frame_max = _negotiated("frame_max", method.frame_max, FRAME_BYTES_MIN, FRAME_BYTES_MAX)
     session.heartbeat_timeout_s = 2.0 * method.heartbeat  # some clients send only one heartbeat per timeout
-    session.expected = methods.ConnectionOpen
+    session.handshake_step = partial(_advance, methods.ConnectionOpen)
 
 
 def _negotiated(name: str, value: int, lowest: int, highest: int) -> int:

@@ -11,6 +11,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
+from gateways.amqp.tx import Transaction
 from node.broker import FlowControl
 from replication.runtime.promise import Promise
 
@@ -30,10 +31,10 @@ def _publish(channel: Channel, publish: Publish) -> None:
     store = partial(_store, channel, publish, message)
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
-    if channel.transaction is None:
+    if not channel.transactional:
         tracker.add(publish, store, size_bytes)
     else:
-        channel.transaction.add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
+        channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
 
 
 def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowControl) -> Promise[int]:
@@ -60,7 +61,7 @@ def _check_user(user_id: bytes, user: str) -> None:
 
 
 def _select(channel: Channel, method: methods.ConfirmSelect) -> None:
-    if channel.transaction is not None:
+    if channel.transactional:
         raise AmqpError(Code.PRECONDITION_FAILED, "cannot switch from tx to confirm mode")
     channel.state(PublishTracker).confirming = True
     if not method.no_wait:

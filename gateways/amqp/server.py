@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from gateways.amqp import channel, consume, exchanges, frames, publish, queues, tx
+from functools import partial
+
+from gateways.amqp import channel, consume, exchanges, frames, handshake, publish, queues, tx
 from gateways.amqp.codec import encode_method
 from gateways.amqp.errors import translate
 from gateways.amqp.limits import TICK_S
@@ -25,6 +27,7 @@ HANDLERS: channel.Handlers = {
     **consume.HANDLERS,
     **tx.HANDLERS,
 }
+_new_channel = partial(channel.Channel, HANDLERS)
 
 
 class AmqpGateway(Listener):
@@ -43,7 +46,7 @@ class AmqpGateway(Listener):
 
     def new_session(self, connection: Connection) -> Session:
         client = f"amqp/{connection.number}"
-        session = Session(self._env, self._broker, self.limits, client, connection, HANDLERS)
+        session = Session(self._env, self._broker, self.limits, client, connection, handshake.start, _new_channel)
         self._sessions[connection.number] = session
         return session
 

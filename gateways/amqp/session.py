@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 import trio
 
 from cluster.admission.input_budget import HeldInput
-from gateways.amqp import frames, handshake, methods
-from gateways.amqp.channel import Channel, Handlers
+from gateways.amqp import frames, methods
 from gateways.amqp.codec import Method, encode_method
 from gateways.amqp.errors import AmqpError, Code, translate
 from gateways.amqp.limits import (
@@ -33,6 +32,18 @@ from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, all_of
 
 PROTOCOL_HEADERS = (frames.PROTOCOL_HEADER, b"AMQP\1\1\0\x09")
+
+
+class SessionChannel(Protocol):
+    """What a session calls on its channels. `Channel` documents the methods."""
+
+    number: int
+    released: Promise[None]
+
+    def receive(self, command: Command, size_bytes: int) -> None: ...
+    def set_delivering(self, delivering: bool) -> None: ...
+    def drain(self) -> Promise[None]: ...
+    def release(self) -> None: ...
 
 
 class SessionState:
@@ -63,17 +74,17 @@ class Session:
         limits: ListenerLimits,
         client: str,
         driver: Driver,
-        handlers: Handlers,
+        start_handshake: Callable[[Session], None],
+        new_channel: Callable[[Session, int], SessionChannel],
     ) -> None:
         self.env = env
         self.node = node
         """For the handshake and the connection's lifecycle. Methods use `broker`, which checks permissions."""
         self.client = client
-        self.handlers = handlers
         self.limits = limits
         self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked)
-        self.expected: type[Method] | None = None
-        """The next method of the handshake. None before the protocol header."""
+        self.handshake_step: Callable[[Session, int, Command], None] | None = None
+        """Takes the next command of the handshake, with its channel number. None before the protocol header."""
         self.user = ""
         """The name that the client logged in with, even if authentication is off."""
         self.virtual_host = ""
@@ -94,12 +105,14 @@ class Session:
             limits.outbox_bytes_high, limits.outbox_bytes_low, driver.output_ready, self._adjust, self._adjust
         )
         self._driver = driver
+        self._start_handshake = start_handshake
+        self._new_channel = new_channel
         self._header = b""
         self._parser = CommandParser(node.limits.max_record_bytes)
         self._commands: deque[tuple[int, Command, int]] = deque()
         self._parse_error: AmqpError | None = None
         """Reported after the commands that precede it."""
-        self._channels: dict[int, Channel] = {}
+        self._channels: dict[int, SessionChannel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
         self._held_bytes = self._pauses = 0
         self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
@@ -225,7 +238,7 @@ class Session:
             self.close()
             self._driver.session_closing()
 
-    def forget(self, channel: Channel) -> None:
+    def forget(self, channel: SessionChannel) -> None:
         """Free the number of a closed channel."""
         if self._channels.get(channel.number) is channel:
             del self._channels[channel.number]
@@ -285,12 +298,12 @@ class Session:
         """Check the input of a connection that is not open yet, and return what follows the protocol header."""
         if self.bytes_received > LOGIN_BYTES_MAX:
             raise AmqpError(Code.FRAME_ERROR, f"more than {LOGIN_BYTES_MAX} bytes came before connection.open")
-        if self.expected is not None:
+        if self.handshake_step is not None:
             return data
         size = len(frames.PROTOCOL_HEADER)
         self._header, rest = (self._header + data)[:size], (self._header + data)[size:]
         if self._header in PROTOCOL_HEADERS:
-            handshake.start(self)
+            self._start_handshake(self)
             return rest
         if len(self._header) == size:
             self.write_buffer.append([frames.PROTOCOL_HEADER])
@@ -301,7 +314,8 @@ class Session:
         if number == 0 and isinstance(command, methods.ConnectionClose):
             self._drain(lambda: self._release().then(self._confirm_close))
         elif not self.established:
-            handshake.advance(self, number, command)
+            assert self.handshake_step is not None, "commands follow the protocol header"
+            self.handshake_step(self, number, command)
         elif number:
             self._open_channel(number, command)
         elif isinstance(command, methods.ConnectionUpdateSecret):
@@ -323,7 +337,7 @@ class Session:
                 f"number of channels opened ({len(self._channels)}) has reached the negotiated channel_max "
                 f"({self.channel_max})",
             )
-        self._channels[number] = Channel(self, number)
+        self._channels[number] = self._new_channel(self, number)
         self.send(methods.ChannelOpenOk(), number)
 
     def _adjust(self) -> None:

@@ -82,7 +82,7 @@ class Transaction(ChannelState):
 def _select(channel: Channel, _: methods.TxSelect) -> None:
     if channel.state(PublishTracker).confirming:
         raise AmqpError(Code.PRECONDITION_FAILED, "cannot switch from confirm to tx mode")
-    channel.transaction = channel.state(Transaction)
+    channel.transactional = True
     channel.send(methods.TxSelectOk())
 
 
@@ -97,9 +97,9 @@ def _rollback(channel: Channel, _: methods.TxRollback) -> None:
 
 
 def _transaction(channel: Channel) -> Transaction:
-    if channel.transaction is None:
+    if not channel.transactional:
         raise AmqpError(Code.PRECONDITION_FAILED, "channel is not transactional")
-    return channel.transaction
+    return channel.state(Transaction)
 
 
 HANDLERS: Handlers = {methods.TxSelect: _select, methods.TxCommit: _commit, methods.TxRollback: _rollback}
