@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from types import CoroutineType
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import structlog
+import trio
 
 from cluster.admission.input_budget import HeldInput
 from gateways.common.limits import ListenerLimits
@@ -33,6 +35,7 @@ class PipelinedSession(ABC, Generic[W, R]):
     """Backpressure, throttling and closing. `W` is a request that waits, and `R` one that has started."""
 
     LOGGER: ClassVar[str]
+    TASK_NAME: ClassVar[str]
     REQUESTS_MAX: ClassVar[int]
     HELD_BYTES_MAX: ClassVar[int]
 
@@ -155,6 +158,41 @@ class PipelinedSession(ABC, Generic[W, R]):
     @abstractmethod
     def _release(self) -> None:
         """Drop the buffered input and the features' state."""
+
+    @abstractmethod
+    def _reply(self, request: R, response: Any) -> None:
+        """Encode the response, and send it when its turn comes."""
+
+    @abstractmethod
+    def _fail(self, request: R, error: Exception) -> None:
+        """Report an error of the whole request, and log it if it is a bug."""
+
+    def _reply_when_done(self, request: R, result: object, cancellable: bool) -> None:
+        """Reply with a handler's result: a response, a promise of one, or a coroutine, which gets a task."""
+        if isinstance(result, Promise):
+            if cancellable:
+                request.cancel = result.abandon
+            result.then(
+                lambda done: self._fail(request, done.error) if done.error else self._reply(request, done.value)
+            )
+            if cancellable and self.closing:
+                result.abandon()
+        elif isinstance(result, CoroutineType):
+            scope = trio.CancelScope()
+            if cancellable:
+                request.cancel = scope.cancel
+            self.node.tasks.spawn(self.TASK_NAME, self._await, request, result, scope)
+        else:
+            self._reply(request, result)
+
+    async def _await(self, request: R, result: Awaitable[object], scope: trio.CancelScope) -> None:
+        with scope:
+            try:
+                response = await result
+            except Exception as error:  # `_fail` logs a bug
+                self._fail(request, error)
+            else:
+                self._reply(request, response)
 
     def _holds_write(self) -> bool:
         """Return whether a waiting request must run even if the client has closed the connection meanwhile."""

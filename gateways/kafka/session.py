@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from types import CoroutineType, SimpleNamespace
-from typing import Any, cast
-
-import trio
+from types import SimpleNamespace
+from typing import Any
 
 from gateways.common.limits import ListenerLimits
 from gateways.common.pipeline import PipelinedSession
@@ -104,6 +102,7 @@ class Session(PipelinedSession[memoryview, Request]):
     """Implements `gateways.common.session.Session`."""
 
     LOGGER = "plait.gateways.kafka"
+    TASK_NAME = "kafka request"
     REQUESTS_MAX = limits.REQUESTS_MAX
     HELD_BYTES_MAX = limits.HELD_BYTES_MAX
 
@@ -253,29 +252,8 @@ class Session(PipelinedSession[memoryview, Request]):
             result = handler(request)
         except Exception as error:  # `_fail` logs a bug
             self._fail(request, error)
-            return
-        if isinstance(result, Promise):
-            request.cancel = result.abandon
-            result.then(
-                lambda done: self._fail(request, done.error) if done.error else self._reply(request, done.value)
-            )
-            if self.closing:
-                result.abandon()
-        elif isinstance(result, CoroutineType):
-            scope = trio.CancelScope()
-            request.cancel = scope.cancel
-            self.node.tasks.spawn("kafka request", self._await, request, result, scope)
         else:
-            self._reply(request, cast("Response | None", result))
-
-    async def _await(self, request: Request, result: Awaitable[Response | None], scope: trio.CancelScope) -> None:
-        with scope:
-            try:
-                response = await result
-            except Exception as error:  # `_fail` logs a bug
-                self._fail(request, error)
-            else:
-                self._reply(request, response)
+            self._reply_when_done(request, result, cancellable=True)
 
     def _reply(self, request: Request, response: Response | None) -> None:
         request.cancel = None
@@ -289,7 +267,6 @@ class Session(PipelinedSession[memoryview, Request]):
         self.proceed()
 
     def _fail(self, request: Request, error: Exception) -> None:
-        """Report an error of the whole request."""
         code, message = request.code(error), request.message(error)
         names = {each.name for each in request.api.response if request.version in each.versions}
         if "error_code" in names:

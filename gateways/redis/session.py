@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from types import CoroutineType
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
@@ -27,7 +26,6 @@ from node.broker.auth.login import Login
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, TimedOut
 from replication.runtime.environment import Environment
-from replication.runtime.promise import Promise
 
 S = TypeVar("S")
 
@@ -115,6 +113,7 @@ class Session(PipelinedSession[Parsed, Request]):
     """Implements `gateways.common.session.Session`."""
 
     LOGGER = "plait.gateways.redis"
+    TASK_NAME = "redis command"
     REQUESTS_MAX = limits.COMMANDS_MAX
     HELD_BYTES_MAX = limits.HELD_BYTES_MAX
 
@@ -436,7 +435,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.transaction is not None and command.name not in NEVER_QUEUED:
             request.output = QUEUED
         else:
-            self._call(command, request, is_alone=not running)
+            self._reply_when_done(request, self._overlap.start(request, is_alone=not running), command.blocking)
         return True
 
     def _admit(self, command: Command, request: Request) -> None:
@@ -463,31 +462,10 @@ class Session(PipelinedSession[Parsed, Request]):
             error = RedisError(f"EXECABORT Transaction discarded because of: {reason}")
         self._waiting.popleft()
         self._running.append(request)
+        self._fail(request, error)
+
+    def _fail(self, request: Request, error: Exception) -> None:
         self._reply(request, self.error_reply(error))
-
-    def _call(self, command: Command, request: Request, is_alone: bool) -> None:
-        result = self._overlap.start(request, is_alone)
-        if isinstance(result, Promise):
-            if command.blocking:
-                request.cancel = result.abandon
-            result.then(
-                lambda done: self._reply(request, self.error_reply(done.error) if done.error else done.value)
-            )
-        elif isinstance(result, CoroutineType):
-            scope = trio.CancelScope()
-            if command.blocking:
-                request.cancel = scope.cancel
-            self.node.tasks.spawn("redis command", self._await, request, result, scope)
-        else:
-            self._reply(request, result)
-
-    async def _await(self, request: Request, result: Awaitable[Reply], scope: trio.CancelScope) -> None:
-        with scope:
-            try:
-                reply = await result
-            except Exception as error:  # `error_reply` logs a bug
-                reply = self.error_reply(error)
-            self._reply(request, reply)
 
     def _reply(self, request: Request, reply: Reply) -> None:
         request.cancel = None
