@@ -5,7 +5,7 @@ A command has a handler in a module that `handlers.py` lists:
     async def xlen(request: Request) -> Reply:
         key = request.args[1]  # bytes; args[0] is the command's name, and the count matches the arity
         if len(request.args) > 2:
-            raise RedisError("ERR syntax error")  # the text begins with its code; see `errors.py`
+            raise RedisError("syntax error")  # the code is ERR unless another is given; see `errors.py`
         return await request.broker.streams.length(...).wait()
 
     HANDLERS: Handlers = {

@@ -26,9 +26,9 @@ class Names:
 
 def checked_name(name: bytes, what: str = "Client names") -> str:
     if not _NAME.fullmatch(name):
-        raise RedisError(f"ERR {what} cannot contain spaces, newlines or special characters.")
+        raise RedisError(f"{what} cannot contain spaces, newlines or special characters.")
     if len(name) > NAME_BYTES_MAX:
-        raise RedisError(f"ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes, got {len(name)}")
+        raise RedisError(f"{what} cannot be longer than {NAME_BYTES_MAX} bytes, got {len(name)}")
     return name.decode()
 
 
@@ -44,7 +44,7 @@ def set_info(request: Request) -> Reply:
     elif attribute.lower() == b"lib-ver":
         names.library_version = checked_name(value, text(attribute))
     else:
-        raise RedisError(f"ERR Unrecognized option '{text(attribute)}'")
+        raise RedisError(f"Unrecognized option '{text(attribute)}'")
     return OK
 
 
@@ -53,7 +53,7 @@ def reply_mode(request: Request) -> Reply:
     if count is None:
         raise RedisError(SYNTAX)
     if not request.may_block:
-        raise RedisError("ERR CLIENT REPLY is not allowed inside MULTI")
+        raise RedisError("CLIENT REPLY is not allowed inside MULTI")
     session = request.session
     session.replies_to_drop = max(count, session.replies_to_drop) if count else 0
     return OK
@@ -64,7 +64,7 @@ def list_(request: Request) -> Reply:
     if len(options) == 2 and options[0].upper() == b"TYPE":
         sessions = _of_type(sessions, options[1])
     elif len(options) > 1 and options[0].upper() == b"ID":
-        numbers = {integer(each, "ERR Invalid client ID") for each in options[1:]}
+        numbers = {integer(each, "Invalid client ID") for each in options[1:]}
         sessions = [each for each in sessions if each.number in numbers]
     elif options:
         raise RedisError(SYNTAX)
@@ -74,13 +74,13 @@ def list_(request: Request) -> Reply:
 def kill(request: Request) -> Reply:
     me, options = request.session, request.args[2:]
     sessions, skip_me = _visible(me), True
-    unsupported = RedisError("ERR syntax error; CLIENT KILL takes the filters ID, TYPE and SKIPME, each once")
+    unsupported = RedisError("syntax error; CLIENT KILL takes the filters ID, TYPE and SKIPME, each once")
     filters = {name.upper(): value for name, value in zip(options[::2], options[1::2], strict=False)}
     if 2 * len(filters) != len(options):
         raise unsupported
     for name, value in filters.items():
         if name == b"ID":
-            number = integer(value, "ERR client-id should be greater than 0")
+            number = integer(value, "client-id should be greater than 0")
             sessions = [each for each in sessions if each.number == number]
         elif name == b"TYPE":
             sessions = _of_type(sessions, value)
@@ -100,8 +100,8 @@ def kill(request: Request) -> Reply:
 def unblock(request: Request) -> Reply:
     reason = b" ".join(request.args[3:]).upper()
     if reason not in (b"", b"TIMEOUT", b"ERROR"):
-        raise RedisError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    reply = RedisError("UNBLOCKED client unblocked via CLIENT UNBLOCK") if reason == b"ERROR" else NULL_ARRAY
+        raise RedisError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    reply = RedisError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED") if reason == b"ERROR" else NULL_ARRAY
     number = integer(request.args[2])
     return sum(each.unblock(reply) for each in _visible(request.session) if each.number == number)
 
@@ -113,7 +113,7 @@ def _visible(me: Session) -> list[Session]:
 
 def _of_type(sessions: list[Session], kind: bytes) -> list[Session]:
     if kind.lower() not in _TYPES:
-        raise RedisError(f"ERR Unknown client type '{text(kind)}'")
+        raise RedisError(f"Unknown client type '{text(kind)}'")
     return [each for each in sessions if kind.lower() == (b"pubsub" if each.subscribed else b"normal")]
 
 

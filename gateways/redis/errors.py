@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from plait.wire.errors import PermissionDenied, PlaitError, StorageFull, WrongKind
 
-SYNTAX = "ERR syntax error"
-NOT_AN_INTEGER = "ERR value is not an integer or out of range"
-WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+SYNTAX = "syntax error"
+NOT_AN_INTEGER = "value is not an integer or out of range"
+WRONG_TYPE = "Operation against a key holding the wrong kind of value"
 
 
 class RedisError(Exception):
-    """An error reply. `message` begins with the code, as in "ERR syntax error"."""
+    """An error reply. Its string is the line that the client gets, as in "ERR syntax error"."""
 
-    def __init__(self, message: str, limit: str = "") -> None:
+    def __init__(self, message: str, code: str = "ERR", *, limit: str = "") -> None:
         """`limit` names the limit that was reached, for the metric."""
-        super().__init__(message)
+        super().__init__(f"{code} {message}")
         self.message = message
+        self.code = code
         self.limit = limit
 
 
@@ -25,16 +26,16 @@ def text(argument: bytes) -> str:
 
 
 def wrong_arity(name: str) -> RedisError:
-    return RedisError(f"ERR wrong number of arguments for '{name.lower().replace(' ', '|')}' command")
+    return RedisError(f"wrong number of arguments for '{name.lower().replace(' ', '|')}' command")
 
 
 def translate(error: PlaitError) -> RedisError:
     if isinstance(error, WrongKind):
-        return RedisError(WRONG_TYPE)
+        return RedisError(WRONG_TYPE, "WRONGTYPE")
     if isinstance(error, PermissionDenied):
-        return RedisError(f"NOPERM {error.message}")
+        return RedisError(error.message, "NOPERM")
     if isinstance(error, StorageFull):
-        return RedisError(f"OOM {error.message}")
+        return RedisError(error.message, "OOM")
     if error.retriable and not error.unknown:
-        return RedisError(f"TRYAGAIN {error.message}")
-    return RedisError(f"ERR {error}")
+        return RedisError(error.message, "TRYAGAIN")
+    return RedisError(str(error))

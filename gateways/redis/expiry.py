@@ -26,19 +26,19 @@ def expire_time_ms(request: Request, argument: bytes, deadline: str, unit_ms: in
     time_ms = integer(argument) * unit_ms
     start_ms = request.session.env.clock.wall_ms() if deadline == "after" else 0
     if not (1 if positive else -(2**63)) <= time_ms < 2**63 - start_ms:
-        raise RedisError(f"ERR invalid expire time in '{text(request.args[0]).lower()}' command")
+        raise RedisError(f"invalid expire time in '{text(request.args[0]).lower()}' command")
     return time_ms
 
 
 def expire(deadline: str, unit_ms: int, request: Request) -> Reply:
     for option in request.args[3:]:
         if option.upper() not in CONDITIONS:
-            raise RedisError(f"ERR Unsupported option {text(option)}")
+            raise RedisError(f"Unsupported option {text(option)}")
     options = {option.upper() for option in request.args[3:]}
     if b"NX" in options and len(options) > 1:
-        raise RedisError("ERR NX and XX, GT or LT options at the same time are not compatible")
+        raise RedisError("NX and XX, GT or LT options at the same time are not compatible")
     if {b"GT", b"LT"} <= options:
-        raise RedisError("ERR GT and LT options at the same time are not compatible")
+        raise RedisError("GT and LT options at the same time are not compatible")
     time_ms = expire_time_ms(request, request.args[2], deadline, unit_ms)
     conditions = sorted(CONDITIONS[option] for option in options)
     if _targets(deadline, unit_ms, request):

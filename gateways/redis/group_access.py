@@ -20,13 +20,22 @@ class NoGroup(RedisError):
 
 
 class GroupAccess:
-    def __init__(self, request: Request, key: bytes, name: bytes, no_key: str = "", no_group: str = "") -> None:
+    def __init__(
+        self,
+        request: Request,
+        key: bytes,
+        name: bytes,
+        no_key: str = "",
+        no_group: str = "",
+        no_key_code: str = "NOGROUP",
+    ) -> None:
         """`no_key` and `no_group` replace the usual error text."""
         self.key = key
         self._request = request
         self._name = name
         self._no_key = no_key or missing_text(key, name)
         self._no_group = no_group or self._no_key
+        self._no_key_code = no_key_code
 
     async def run(self, operation: Callable[[StreamGroupHandle], Awaitable[T]], create: bool = False) -> T:
         """Raises NoGroup. With `create`, a missing stream is created."""
@@ -37,9 +46,9 @@ class GroupAccess:
         try:
             result = await Keys(self._request.session).run(self.key, on_stream, create=create)
         except GroupMissing:
-            raise NoGroup(self._no_group) from None
+            raise NoGroup(self._no_group, "NOGROUP") from None
         if result is None:
-            raise NoGroup(self._no_key)
+            raise NoGroup(self._no_key, self._no_key_code)
         return result[0]
 
     async def require(self) -> None:
@@ -56,4 +65,4 @@ class GroupAccess:
 
 
 def missing_text(key: bytes, group: bytes) -> str:
-    return f"NOGROUP No such key '{text(key)}' or consumer group '{text(group)}'"
+    return f"No such key '{text(key)}' or consumer group '{text(group)}'"

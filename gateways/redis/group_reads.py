@@ -138,21 +138,21 @@ def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]
         elif option == b"COUNT" and left:
             limit, at = integer(args[at + 1]), at + 2
         elif option == b"BLOCK" and left:
-            block_ms, at = integer(args[at + 1], "ERR timeout is not an integer or out of range"), at + 2
+            block_ms, at = integer(args[at + 1], "timeout is not an integer or out of range"), at + 2
             if block_ms < 0:
-                raise RedisError("ERR timeout is negative")
+                raise RedisError("timeout is negative")
         elif option == b"CLAIM" and left:
-            min_idle_ms, at = integer(args[at + 1], "ERR min-idle-time is not an integer or out of range"), at + 2
+            min_idle_ms, at = integer(args[at + 1], "min-idle-time is not an integer or out of range"), at + 2
             if min_idle_ms < 0:
-                raise RedisError("ERR min-idle-time must be a positive integer")
+                raise RedisError("min-idle-time must be a positive integer")
         else:
             raise RedisError(SYNTAX)
     if left % 2:
         raise RedisError(
-            "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
+            "Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
         )
     if not names:
-        raise RedisError("ERR Missing GROUP option for XREADGROUP")
+        raise RedisError("Missing GROUP option for XREADGROUP")
     read = GroupRead(names[1], limit if limit > 0 else sys.maxsize, no_ack, min_idle_ms)
     return names[0], read, block_ms, args[at + 1 :]
 
@@ -160,7 +160,7 @@ def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]
 def _parse_position(position: bytes) -> int | None:
     if position in (b"$", b"+"):
         raise RedisError(
-            f"ERR The {text(position)} ID is meaningless in the context of XREADGROUP: you want to read the "
+            f"The {text(position)} ID is meaningless in the context of XREADGROUP: you want to read the "
             "history of this consumer by specifying a proper ID, or use the > ID to get new messages. "
             f"The {text(position)} ID would just return an empty result set."
         )

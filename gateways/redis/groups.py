@@ -19,7 +19,7 @@ from node.broker.redis.stream_groups import StreamGroupHandle
 _logger = structlog.get_logger("plait.gateways.redis")
 
 NO_KEY = (
-    "ERR The XGROUP subcommand requires the key to exist. "
+    "The XGROUP subcommand requires the key to exist. "
     "Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically."
 )
 
@@ -35,7 +35,7 @@ async def create(request: Request) -> Reply:
             raise RedisError(NO_KEY) from None
         raise
     if not await _access(request).run(lambda group: group.create(last_id, entries_read), create=make_stream):
-        raise RedisError("BUSYGROUP Consumer Group name already exists")
+        raise RedisError("Consumer Group name already exists", "BUSYGROUP")
     _warn_of_retention(Keys(request.session).cached(args[2]), args[3])
     return OK
 
@@ -82,8 +82,8 @@ async def delete_consumer(request: Request) -> Reply:
 
 def _access(request: Request) -> GroupAccess:
     key, name = request.args[2:4]
-    no_group = f"NOGROUP No such consumer group '{text(name)}' for key name '{text(key)}'"
-    return GroupAccess(request, key, name, NO_KEY, no_group)
+    no_group = f"No such consumer group '{text(name)}' for key name '{text(key)}'"
+    return GroupAccess(request, key, name, NO_KEY, no_group, no_key_code="ERR")
 
 
 def _options(args: list[bytes], allows_make_stream: bool) -> tuple[bool, int | None]:
@@ -94,7 +94,7 @@ def _options(args: list[bytes], allows_make_stream: bool) -> tuple[bool, int | N
             make_stream = True
         elif option == b"ENTRIESREAD" and (value := next(rest, None)) is not None:
             if (entries_read := integer(value)) < -1:
-                raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
+                raise RedisError("value for ENTRIESREAD must be positive or -1")
         else:
             raise _syntax_error(args)
     return make_stream, None if entries_read < 0 else entries_read
@@ -106,9 +106,7 @@ def _check_length(args: list[bytes], *allowed: int) -> None:
 
 
 def _syntax_error(args: list[bytes]) -> RedisError:
-    return RedisError(
-        f"ERR unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XGROUP HELP."
-    )
+    return RedisError(f"unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XGROUP HELP.")
 
 
 HANDLERS: Handlers = {

@@ -25,12 +25,12 @@ async def auth(request: Request) -> Reply:
 async def _log_in(session: Session, user: bytes, password: bytes) -> None:
     """A failure leaves the connection's current login in place."""
     if session.subscribed and session.login.required and text(user) != session.login.principal.user:
-        raise RedisError("ERR a subscribed connection cannot change its user; unsubscribe first")
+        raise RedisError("a subscribed connection cannot change its user; unsubscribe first")
     login = session.new_login()
     try:
         await login.check_password(user.decode(errors="replace"), password.decode(errors="replace"))
     except AuthenticationFailed:
-        raise RedisError("WRONGPASS invalid username-password pair or user is disabled.") from None
+        raise RedisError("invalid username-password pair or user is disabled.", "WRONGPASS") from None
     session.log_in(login)
 
 
@@ -38,9 +38,9 @@ async def hello(request: Request) -> Reply:
     session, args = request.session, request.args
     protocol, credentials, name = session.protocol, None, None
     if len(args) > 1:
-        protocol = integer(args[1], "ERR Protocol version is not an integer or out of range")
+        protocol = integer(args[1], "Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
-            raise RedisError("NOPROTO unsupported protocol version")
+            raise RedisError("unsupported protocol version", "NOPROTO")
     at = 2
     while at < len(args):
         if args[at].upper() == b"AUTH" and at + 2 < len(args):
@@ -48,14 +48,15 @@ async def hello(request: Request) -> Reply:
         elif args[at].upper() == b"SETNAME" and at + 1 < len(args):
             name, at = checked_name(args[at + 1]), at + 2
         else:
-            raise RedisError(f"ERR Syntax error in HELLO option '{text(args[at])}'")
+            raise RedisError(f"Syntax error in HELLO option '{text(args[at])}'")
     if credentials:
         await _log_in(session, *credentials)
     if not session.logged_in:
         raise RedisError(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
+            "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at "
-            "the same time"
+            "the same time",
+            "NOAUTH",
         )
     if name is not None:
         session.state(Names).client = name
@@ -74,7 +75,7 @@ async def hello(request: Request) -> Reply:
 def select(request: Request) -> Reply:
     database = integer(request.args[1])
     if not 0 <= database < DATABASES:
-        raise RedisError("ERR DB index is out of range")
+        raise RedisError("DB index is out of range")
     request.session.database = database
     return OK
 

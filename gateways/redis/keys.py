@@ -53,7 +53,7 @@ class Keys:
         if self.peek(key) is None:
             outcomes = await self._session.broker.keys.run([Operation("stat", [self.name(key)])])
             if outcomes.items[0].matched:
-                raise RedisError(WRONG_TYPE)
+                raise RedisError(WRONG_TYPE, "WRONGTYPE")
         stream = self.cached(key)
         if stream is None and (state := self.peek(key)) is not None:
             raise wrong_type(state)
@@ -98,8 +98,8 @@ def is_created_by_redis(state: KeyState) -> bool:
 
 def wrong_type(state: KeyState) -> RedisError:
     if type_of(state) == "stream":
-        return RedisError(WRONG_TYPE)
+        return RedisError(WRONG_TYPE, "WRONGTYPE")
     found = "a queue" if state.topic.kind == "queue" else f"a topic with {len(state.topic.groups)} partitions"
     return RedisError(
-        f"{WRONG_TYPE}: the name belongs to {found}, and only a topic with one partition is a stream"
+        f"{WRONG_TYPE}: the name belongs to {found}, and only a topic with one partition is a stream", "WRONGTYPE"
     )

@@ -102,7 +102,7 @@ async def scan(request: Request) -> Reply:
     """A cursor is valid on every node and after changes."""
     cursor, *options = request.args[1:]
     if not (cursor.isdigit() and len(cursor) <= 20 and (start := int(cursor)) < 2**64):
-        raise RedisError("ERR invalid cursor")
+        raise RedisError("invalid cursor")
     names = [name.upper() for name in options[::2]]
     if len(options) % 2 or not {*names} <= {b"MATCH", b"COUNT", b"TYPE"}:
         raise RedisError(SYNTAX)

@@ -52,14 +52,14 @@ async def claim(request: Request) -> Reply:
 
 async def auto_claim(request: Request) -> Reply:
     args, limit = request.args, AUTO_CLAIM_COUNT
-    options = Claim(args[3], integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
+    options = Claim(args[3], integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM"))
     first_id, rest = parse_range_start(args[5]), iter(args[6:])
     for option in map(bytes.upper, rest):
         if option == b"JUSTID":
             options = options._replace(delivers=False)
         elif option == b"COUNT" and (value := next(rest, None)) is not None:
-            if not 0 < (limit := integer(value, "ERR COUNT must be > 0")) <= AUTO_CLAIM_COUNT_MAX:
-                raise RedisError("ERR COUNT must be > 0")
+            if not 0 < (limit := integer(value, "COUNT must be > 0")) <= AUTO_CLAIM_COUNT_MAX:
+                raise RedisError("COUNT must be > 0")
         else:
             raise RedisError(SYNTAX)
     claimed, dropped, next_id = await _access(request).run(
@@ -72,7 +72,7 @@ async def nack(request: Request) -> Reply:
     access, mode = _access(request), request.args[3].upper()
     async with access.parsing():
         if mode not in (b"SILENT", b"FAIL", b"FATAL"):
-            raise RedisError("ERR mode must be SILENT, FAIL, or FATAL")
+            raise RedisError("mode must be SILENT, FAIL, or FATAL")
         ids, deliveries, force = _parse_nack(request.args)
     if deliveries is None and mode == b"FATAL":
         deliveries = DELIVERIES_MAX
@@ -101,7 +101,7 @@ def _parse_query(args: list[bytes]) -> PendingQuery:
 
 def _parse_claim(args: list[bytes]) -> tuple[list[int], Claim, bool]:
     """Return the IDs, the options and FORCE."""
-    options = Claim(args[3], integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
+    options = Claim(args[3], integer(args[4], "Invalid min-idle-time argument for XCLAIM"))
     ids, force = [], False
     with suppress(RedisError):  # the options begin at the first argument that is not an ID
         for argument in args[5:]:
@@ -114,11 +114,11 @@ def _parse_claim(args: list[bytes]) -> tuple[list[int], Claim, bool]:
         elif option == b"JUSTID":
             options = options._replace(delivers=False)
         elif option not in (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID") or (value := next(rest, None)) is None:
-            raise RedisError(f"ERR Unrecognized XCLAIM option '{text(argument)}'")
+            raise RedisError(f"Unrecognized XCLAIM option '{text(argument)}'")
         elif option == b"LASTID":
             options = options._replace(last_id=parse_id(value))
         else:
-            number = integer(value, f"ERR Invalid {text(option)} option argument for XCLAIM")
+            number = integer(value, f"Invalid {text(option)} option argument for XCLAIM")
             if option == b"IDLE":
                 options = options._replace(idle_ms=number)
             elif option == b"TIME":
@@ -137,19 +137,19 @@ def _parse_nack(args: list[bytes]) -> tuple[list[int], int | None, bool]:
         if option == b"FORCE":
             force, at = True, at + 1
         elif option == b"IDS" and has_value:
-            if (count := integer(args[at + 1], "ERR numids must be a positive integer")) < 1:
-                raise RedisError("ERR numids must be a positive integer")
+            if (count := integer(args[at + 1], "numids must be a positive integer")) < 1:
+                raise RedisError("numids must be a positive integer")
             ids, at = args[at + 2 : at + 2 + count], at + 2 + count
             if len(ids) < count:
-                raise RedisError("ERR number of IDs doesn't match numids")
+                raise RedisError("number of IDs doesn't match numids")
         elif option == b"RETRYCOUNT" and has_value:
             deliveries, at = integer(args[at + 1]), at + 2
             if deliveries < 0:
-                raise RedisError("ERR Invalid RETRYCOUNT value, must be >= 0")
+                raise RedisError("Invalid RETRYCOUNT value, must be >= 0")
         else:
-            raise RedisError(f"ERR Unrecognized XNACK option '{text(args[at])}'")
+            raise RedisError(f"Unrecognized XNACK option '{text(args[at])}'")
     if not ids:
-        raise RedisError("ERR syntax error, expected IDS keyword")
+        raise RedisError("syntax error, expected IDS keyword")
     return [parse_id(each) for each in ids], deliveries, force
 
 

@@ -73,7 +73,7 @@ def publish(kind: SubscriptionKind, request: Request) -> Reply:
     _, channel, message = request.args
     if len(message) > UNSENT_BYTES_MAX:
         raise RedisError(
-            f"ERR a message of {len(message)} bytes is over the limit of {UNSENT_BYTES_MAX}; publish it in parts"
+            f"a message of {len(message)} bytes is over the limit of {UNSENT_BYTES_MAX}; publish it in parts"
         )
     return request.broker.pubsub.publish(kind, channel, message)
 
@@ -86,7 +86,7 @@ def channels(kind: SubscriptionKind, request: Request) -> Reply:
     _, subcommand, *patterns = request.args
     if len(patterns) > 1:
         raise RedisError(
-            f"ERR unknown subcommand or wrong number of arguments for '{text(subcommand)}'. Try PUBSUB HELP."
+            f"unknown subcommand or wrong number of arguments for '{text(subcommand)}'. Try PUBSUB HELP."
         )
     return request.broker.pubsub.channels(kind, patterns[0] if patterns else b"*")
 

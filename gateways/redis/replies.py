@@ -70,7 +70,7 @@ def _encode_scalar(reply: Reply, resp3: bool) -> bytes:
     if isinstance(reply, Encoded):
         return reply.resp3 if resp3 else reply.resp2
     if isinstance(reply, RedisError):
-        line = reply.message[:MESSAGE_CHARACTERS_MAX].replace("\r", " ").replace("\n", " ")
+        line = str(reply)[:MESSAGE_CHARACTERS_MAX].replace("\r", " ").replace("\n", " ")
         return b"-%b\r\n" % line.encode(errors="surrogateescape")
     data = reply.encode(errors="surrogateescape") if isinstance(reply, str) else reply
     if isinstance(reply, Status):

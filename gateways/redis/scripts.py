@@ -15,7 +15,7 @@ from gateways.redis.string_queue import submit
 from gateways.redis.table import Command, Handlers
 from node.broker.redis.strings import Operation
 
-NO_LUA = "ERR Plait runs no Lua; the only supported scripts are those of redis-py's Lock"
+NO_LUA = "Plait runs no Lua; the only supported scripts are those of redis-py's Lock"
 
 
 def _release(name: str, token: bytes) -> Operation:
@@ -72,14 +72,14 @@ def flush(error: str, request: Request) -> Reply:
 def _run(request: Request, digest: bytes) -> Reply:
     key_count, rest = integer(request.args[2]), request.args[3:]
     if key_count < 0:
-        raise RedisError("ERR Number of keys can't be negative")
+        raise RedisError("Number of keys can't be negative")
     if key_count > len(rest):
-        raise RedisError("ERR Number of keys can't be greater than number of args")
+        raise RedisError("Number of keys can't be greater than number of args")
     if digest not in SCRIPTS:
-        raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
+        raise RedisError("No matching script. Please use EVAL.", "NOSCRIPT")
     build, argument_count = SCRIPTS[digest]
     if key_count != 1 or len(rest) != 1 + argument_count:
-        raise RedisError(f"ERR this script takes 1 key and {argument_count} more arguments")
+        raise RedisError(f"this script takes 1 key and {argument_count} more arguments")
     change = build(Keys(request.session).name(rest[0]), *rest[1:])
     return submit(request, change, lambda outcome, _: outcome.matched)
 
@@ -89,6 +89,6 @@ HANDLERS: Handlers = {
     "EVALSHA": Command(evalsha, -3),
     "SCRIPT LOAD": Command(lambda request: load(request.args[2]), 3),
     "SCRIPT EXISTS": Command(lambda request: [int(each.lower() in SCRIPTS) for each in request.args[2:]], -3),
-    "SCRIPT FLUSH": Command(partial(flush, "ERR SCRIPT FLUSH only support SYNC|ASYNC option"), -2),
-    "FUNCTION FLUSH": Command(partial(flush, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"), -2),
+    "SCRIPT FLUSH": Command(partial(flush, "SCRIPT FLUSH only support SYNC|ASYNC option"), -2),
+    "FUNCTION FLUSH": Command(partial(flush, "FUNCTION FLUSH only supports SYNC|ASYNC option"), -2),
 }

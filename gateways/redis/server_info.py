@@ -79,7 +79,7 @@ def config_get(request: Request) -> Reply:
 
 def config_set(request: Request) -> Reply:
     raise RedisError(
-        f"ERR CONFIG SET failed (possibly related to argument '{text(request.args[2])}') - Plait has no Redis "
+        f"CONFIG SET failed (possibly related to argument '{text(request.args[2])}') - Plait has no Redis "
         "settings; see `plait serve --help`"
     )
 
@@ -94,7 +94,7 @@ def command_info(request: Request) -> Reply:
 def _requested_names(request: Request) -> list[bytes]:
     names = request.args[2:]
     if (size := sum(map(len, names)) + len(names)) > NAMES_BYTES_MAX:
-        raise RedisError(f"ERR the names have {size} bytes, and the limit is {NAMES_BYTES_MAX}; ask for fewer")
+        raise RedisError(f"the names have {size} bytes, and the limit is {NAMES_BYTES_MAX}; ask for fewer")
     return names
 
 

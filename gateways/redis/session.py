@@ -100,8 +100,8 @@ class Transaction:
                 del context.large_transactions[self]
                 self.requests.clear()
                 raise RedisError(
-                    f"ERR a node's transactions may have {limit_bytes} bytes; split this one",
-                    "redis_transaction_bytes",
+                    f"a node's transactions may have {limit_bytes} bytes; split this one",
+                    limit="redis_transaction_bytes",
                 )
         if self.failed:
             return
@@ -243,7 +243,7 @@ class Session(PipelinedSession[Parsed, Request]):
     def end(self, error: PlaitError) -> None:
         """Send the error only if the client cannot take it for the reply to another command."""
         if not (self._running or self._waiting or self._unparsed or isinstance(error, TimedOut)):
-            self.push(RedisError(f"ERR {error.message}"))
+            self.push(RedisError(error.message))
         self.disconnect(error.message)
 
     # called by handlers
@@ -334,10 +334,10 @@ class Session(PipelinedSession[Parsed, Request]):
             error = translate(self.broker.names.error(error) if self.established else error)
         if not isinstance(error, RedisError):
             self.driver.on_internal_error(error)
-            error = RedisError("ERR the broker failed on this command; its log has the details")
+            error = RedisError("the broker failed on this command; its log has the details")
         if error.limit:
-            self.node.access.limits_reached.reached(error.limit, error.message.partition(" ")[2])
-        self.context.counters.errors[error.message.partition(" ")[0]] += 1
+            self.node.access.limits_reached.reached(error.limit, error.message)
+        self.context.counters.errors[error.code] += 1
         return error
 
     def _release(self) -> None:
@@ -362,7 +362,7 @@ class Session(PipelinedSession[Parsed, Request]):
                 raise ProtocolError("unauthenticated bulk length")
             self._parser.feed(data, parsed)
         except ProtocolError as error:
-            self._protocol_error = RedisError(f"ERR Protocol error: {error}")
+            self._protocol_error = RedisError(f"Protocol error: {error}")
             self._drop_unparsed()
         for command in parsed:
             self._held_bytes += command[1]
@@ -441,10 +441,10 @@ class Session(PipelinedSession[Parsed, Request]):
     def _admit(self, command: Command, request: Request) -> None:
         """Raise RedisError if the connection's state forbids the command. Inside MULTI, queue it."""
         if not self.logged_in and command.name not in BEFORE_LOGIN:
-            raise RedisError("NOAUTH Authentication required.")
+            raise RedisError("Authentication required.", "NOAUTH")
         if self.subscribed and self.protocol == 2 and command.name not in WHILE_SUBSCRIBED:
             raise RedisError(
-                f"ERR Can't execute '{command.name.lower().replace(' ', '|')}': only (P|S)SUBSCRIBE / "
+                f"Can't execute '{command.name.lower().replace(' ', '|')}': only (P|S)SUBSCRIBE / "
                 "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             )
         if self.transaction is not None and command.name not in NEVER_QUEUED:
@@ -458,8 +458,8 @@ class Session(PipelinedSession[Parsed, Request]):
             self.transaction.failed = True
         if request.args[0].upper() == b"EXEC" and self.logged_in:
             self.transaction = None
-            reason = error.message.removeprefix("ERR ")
-            error = RedisError(f"EXECABORT Transaction discarded because of: {reason}")
+            reason = error.message if error.code == "ERR" else error
+            error = RedisError(f"Transaction discarded because of: {reason}", "EXECABORT")
         self._waiting.popleft()
         self._running.append(request)
         self._fail(request, error)

@@ -20,7 +20,7 @@ async def configure(request: Request) -> Reply:
         await request.broker.stream_admin.configure_idempotence(stream.name, *map(values.get, _SETTINGS)).wait()
         return OK
 
-    return await Keys(request.session).run(request.args[1], run) or RedisError("ERR no such key")
+    return await Keys(request.session).run(request.args[1], run) or RedisError("no such key")
 
 
 def _parse(options: list[bytes]) -> dict[str, int]:
@@ -31,12 +31,12 @@ def _parse(options: list[bytes]) -> dict[str, int]:
         if name not in _SETTINGS or value is None:
             raise RedisError(SYNTAX)
         if name in values:
-            raise RedisError(f"ERR {name} specified multiple times")
+            raise RedisError(f"{name} specified multiple times")
         values[name], (highest, unit) = integer(value), _SETTINGS[name]
         if not 1 <= values[name] <= highest:
-            raise RedisError(f"ERR {name} must be between 1 and {highest} {unit}")
+            raise RedisError(f"{name} must be between 1 and {highest} {unit}")
     if not values:
-        raise RedisError("ERR At least one parameter must be specified")
+        raise RedisError("At least one parameter must be specified")
     return values
 
 

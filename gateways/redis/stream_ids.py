@@ -7,7 +7,7 @@ import re
 from gateways.redis.errors import RedisError
 from node.broker.redis.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX
 
-INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
+INVALID_ID = "Invalid stream ID specified as stream command argument"
 _ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
 _ID_BYTES_MAX = 127
 
@@ -43,7 +43,7 @@ def _parse_bound(argument: bytes, missing_sequence: int, inward: int, name: str)
         return parse_id(argument, missing_sequence)
     bound = parse_id(argument[1:], missing_sequence) + inward
     if not 0 <= bound <= ID_MAX:
-        raise RedisError(f"ERR invalid {name} ID for the interval")
+        raise RedisError(f"invalid {name} ID for the interval")
     return bound
 
 

@@ -26,7 +26,7 @@ NODE_ENTRIES = 100
 async def on_stream(describe: Callable[[Request, str], Awaitable[Reply]], request: Request) -> Reply:
     reply = await Keys(request.session).run(request.args[2], lambda topic: describe(request, topic.name))
     if reply is None:
-        raise RedisError("ERR no such key")
+        raise RedisError("no such key")
     return reply
 
 
@@ -78,7 +78,7 @@ async def consumers(request: Request, name: str) -> Reply:
     now_ms, found = await request.broker.stream_groups.describe(name)
     group = next((each for each in found if each.name == wanted), None)
     if group is None:
-        raise RedisError(f"NOGROUP No such consumer group '{text(wanted)}' for key name '{text(key)}'")
+        raise RedisError(f"No such consumer group '{text(wanted)}' for key name '{text(key)}'", "NOGROUP")
     return [
         {
             "name": consumer.name,
@@ -100,7 +100,7 @@ def _parse_full(args: list[bytes]) -> int | None:
         case [b"FULL", b"COUNT", value]:
             count = integer(value)
             return FULL_COUNT if count < 0 else min(count or FULL_COUNT_MAX, FULL_COUNT_MAX)
-    raise RedisError(f"ERR unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XINFO HELP.")
+    raise RedisError(f"unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XINFO HELP.")
 
 
 def _position(group: GroupInfo) -> dict[str, Reply]:

@@ -73,7 +73,7 @@ def _threshold(word: bytes, argument: bytes, approximate: bool) -> Trim:
 
 def _not_negative(argument: bytes, name: str) -> int:
     if (value := integer(argument)) < 0:
-        raise RedisError(f"ERR The {name} argument must be >= 0.")
+        raise RedisError(f"The {name} argument must be >= 0.")
     return value
 
 

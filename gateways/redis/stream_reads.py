@@ -87,8 +87,8 @@ async def xrange(request: Request, reverse: bool) -> Reply:
     reply = await reader.complete(key, page, first_id, last_id, count, reverse)
     if reader.left_bytes < 0:
         raise RedisError(
-            f"ERR the range is larger than {REPLY_BYTES_MAX >> 20} MiB; read it in parts with COUNT",
-            "redis_reply_bytes",
+            f"the range is larger than {REPLY_BYTES_MAX >> 20} MiB; read it in parts with COUNT",
+            limit="redis_reply_bytes",
         )
     return reply
 
@@ -162,7 +162,7 @@ async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], bloc
 async def _open_cursor(reader: _Reader, key: bytes, after: bytes, count: int) -> _Cursor:
     if after == b">":
         raise RedisError(
-            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+            "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
         )
     if after == b"$":
         info = await reader.describe(key)
@@ -210,19 +210,18 @@ def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[by
         if word == b"STREAMS" and left:
             if left % 2:
                 raise RedisError(
-                    "ERR Unbalanced 'xread' list of streams: "
-                    "for each stream key an ID, '+', or '$' must be specified."
+                    "Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."
                 )
             return count, block_ms, args[at + 1 : -left // 2], args[-left // 2 :]
         if word == b"COUNT" and left:
             count = max(0, integer(args[at + 1])) or ALL
         elif word == b"BLOCK" and left:
-            block_ms = integer(args[at + 1], "ERR timeout is not an integer or out of range")
+            block_ms = integer(args[at + 1], "timeout is not an integer or out of range")
             if not 0 <= block_ms <= ALL - request.session.env.clock.wall_ms():
-                raise RedisError("ERR timeout is negative" if block_ms < 0 else "ERR timeout is out of range")
+                raise RedisError("timeout is negative" if block_ms < 0 else "timeout is out of range")
         elif word in _GROUP_OPTIONS and left >= _GROUP_OPTIONS[word]:
             raise RedisError(
-                f"ERR The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead."
+                f"The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead."
             )
         else:
             break

@@ -13,7 +13,7 @@ from node.broker import TopicView
 from node.broker.access.redis.streams import Outcome, References
 
 _REFERENCES = {b"KEEPREF": References.KEEP, b"DELREF": References.DELETE, b"ACKED": References.ACKED}
-_NOT_POSITIVE = "ERR Number of IDs must be a positive integer"
+_NOT_POSITIVE = "Number of IDs must be a positive integer"
 
 
 async def delete(request: Request) -> Reply:
@@ -46,12 +46,12 @@ def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:
                 raise RedisError(_NOT_POSITIVE)
             ids = options[at + 1 : at + 1 + count]
             if len(ids) < count:
-                raise RedisError("ERR The `numids` parameter must match the number of arguments")
+                raise RedisError("The `numids` parameter must match the number of arguments")
             at += 1 + count
         else:
             raise RedisError(SYNTAX)
     if not ids:
-        raise RedisError("ERR IDS option is required")
+        raise RedisError("IDS option is required")
     return ref or References.KEEP, ids
 
 

@@ -30,9 +30,9 @@ _LOOK_AHEAD_COMMANDS = 256
 _KEEP_OTHER_KEYS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
 """Commands whose replies depend on no key but their own."""
 _SET_ID_ERRORS = {
-    "deleted": "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
-    "top": "ERR The ID specified in XSETID is smaller than the target stream top item",
-    "length": "ERR The entries_added specified in XSETID is smaller than the target stream length",
+    "deleted": "The ID specified in XSETID is smaller than current max_deleted_entry_id",
+    "top": "The ID specified in XSETID is smaller than the target stream top item",
+    "length": "The entries_added specified in XSETID is smaller than the target stream length",
 }
 
 
@@ -123,8 +123,8 @@ def _reply(outcome: int) -> bytes | RedisError:
     if outcome > 0:
         return format_id(outcome)
     if outcome == EXHAUSTED:
-        return RedisError("ERR The stream has exhausted the last possible ID, unable to add more items")
-    return RedisError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+        return RedisError("The stream has exhausted the last possible ID, unable to add more items")
+    return RedisError("The ID specified in XADD is equal or smaller than the target stream top item")
 
 
 def xadd(request: Request) -> Reply:
@@ -146,7 +146,7 @@ def _parse_add(args: list[bytes]) -> tuple[Append, bool]:
     if not fields or len(fields) % 2:
         raise wrong_arity("xadd")
     if entry_id == 0 and not any_sequence:
-        raise RedisError("ERR The ID specified in XADD must be greater than 0-0")
+        raise RedisError("The ID specified in XADD must be greater than 0-0")
     producer = token = b""
     if options.producer:
         content = options.token or msgpack.encode(sorted(zip(fields[::2], fields[1::2], strict=True)))
@@ -178,19 +178,17 @@ async def xsetid(request: Request) -> Reply:
         word = args[at].upper() if at + 1 < len(args) else b""
         if word == b"ENTRIESADDED":
             if (added := integer(args[at + 1])) < 0:
-                raise RedisError("ERR entries_added must be positive")
+                raise RedisError("entries_added must be positive")
         elif word == b"MAXDELETEDID":
             if (max_deleted_id := parse_id(args[at + 1])) > last_id:
-                raise RedisError(
-                    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
-                )
+                raise RedisError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
         else:
             raise RedisError(SYNTAX)
     refusal = await Keys(request.session).run(
         args[1], lambda stream: streams.set_id(stream.name, last_id, added, max_deleted_id).wait()
     )
     if refusal != "":
-        raise RedisError("ERR no such key" if refusal is None else _SET_ID_ERRORS[refusal])
+        raise RedisError("no such key" if refusal is None else _SET_ID_ERRORS[refusal])
     return OK
 
 

@@ -19,10 +19,10 @@ from replication.runtime.promise import Promise
 COMMANDS_PER_REQUEST = 500
 _REFUSALS = {
     "not_integer": NOT_AN_INTEGER,
-    "overflow": "ERR increment or decrement would overflow",
-    "not_float": "ERR value is not a valid float",
-    "not_finite": "ERR increment would produce NaN or Infinity",
-    "too_large": f"ERR the reply would exceed {REPLY_BYTES_MAX} bytes; ask for fewer keys",
+    "overflow": "increment or decrement would overflow",
+    "not_float": "value is not a valid float",
+    "not_finite": "increment would produce NaN or Infinity",
+    "too_large": f"the reply would exceed {REPLY_BYTES_MAX} bytes; ask for fewer keys",
 }
 
 ToReply = Callable[[Outcome, int], Reply]
@@ -62,7 +62,9 @@ async def run_now(request: Request, operation: Operation) -> Outcome:
 
 def _checked(outcome: Outcome) -> Outcome:
     if outcome.refusal:
-        raise RedisError(_REFUSALS[outcome.refusal], "redis_reply_bytes" if outcome.refusal == "too_large" else "")
+        raise RedisError(
+            _REFUSALS[outcome.refusal], limit="redis_reply_bytes" if outcome.refusal == "too_large" else ""
+        )
     return outcome
 
 

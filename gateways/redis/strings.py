@@ -82,7 +82,7 @@ def mset(if_absent: bool, request: Request) -> Reply:
     if len(pairs) % 2:
         raise wrong_arity(command.decode())
     if if_absent and len(pairs) > 2 * NAMES_MAX:
-        raise RedisError(f"ERR MSETNX takes at most {NAMES_MAX} keys")
+        raise RedisError(f"MSETNX takes at most {NAMES_MAX} keys")
     operation = Operation("set", Keys(request.session).names(pairs[::2]), list(map(Value, pairs[1::2])))
     operation.conditions = ["absent"] * if_absent
     return _store(request, operation, (lambda outcome, _: min(outcome.matched, 1)) if if_absent else _ok)
@@ -91,7 +91,7 @@ def mset(if_absent: bool, request: Request) -> Reply:
 def increment(sign: int, request: Request) -> Reply:
     amount = sign * (integer(request.args[2]) if len(request.args) > 2 else 1)
     if amount == 2**63:
-        raise RedisError("ERR decrement would overflow")
+        raise RedisError("decrement would overflow")
     operation = Operation("add", _name(request), token=b"%d" % amount)
     return submit(request, operation, lambda outcome, now_ms: int(_first(outcome, now_ms) or b""))
 
@@ -145,7 +145,9 @@ def _store(request: Request, operation: Operation, to_reply: ToReply) -> Reply:
             if "absent" in operation.conditions:
                 return to_reply(Outcome(0), 0)
             if not is_created_by_redis(state):
-                raise RedisError(f"{WRONG_TYPE}: SET does not replace a topic of another protocol; use DEL first")
+                raise RedisError(
+                    f"{WRONG_TYPE}: SET does not replace a topic of another protocol; use DEL first", "WRONGTYPE"
+                )
             change = replace(change, conditions=[])
             if change.deadline == "keep" and state.deadline_ms is not None:
                 change = replace(change, deadline="at", deadline_ms=state.deadline_ms)

@@ -62,7 +62,7 @@ class CommandTable:
             command = self.subcommands[name].get(args[1].upper())
             if command is None:
                 raise RedisError(
-                    f"ERR unknown subcommand '{text(args[1][:QUOTED_BYTES_MAX])}'. Try {text(name)} HELP."
+                    f"unknown subcommand '{text(args[1][:QUOTED_BYTES_MAX])}'. Try {text(name)} HELP."
                 )
         elif (command := self.commands.get(name)) is None:
             raise wrong_arity(text(name)) if name in self.subcommands else _unknown(args)
@@ -83,4 +83,4 @@ def _unknown(args: list[bytes]) -> RedisError:
             break
         quoted += b"'%b' " % argument[: QUOTED_BYTES_MAX - len(quoted)]
     rest = f", with args beginning with: {text(quoted)}" if quoted else ""
-    return RedisError(f"ERR unknown command '{text(args[0][:QUOTED_BYTES_MAX])}'{rest}")
+    return RedisError(f"unknown command '{text(args[0][:QUOTED_BYTES_MAX])}'{rest}")

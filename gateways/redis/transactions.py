@@ -29,7 +29,7 @@ TOO_LARGE = b"-ERR the command ran, but the reply to EXEC is too large to includ
 
 def multi(request: Request) -> Reply:
     if request.session.transaction is not None:
-        raise RedisError("ERR MULTI calls can not be nested")
+        raise RedisError("MULTI calls can not be nested")
     request.session.transaction = Transaction()
     return OK
 
@@ -40,13 +40,13 @@ def discard(request: Request) -> Reply:
 
 
 def watch(request: Request) -> Reply:
-    raise RedisError("ERR WATCH is not supported, because Plait does not isolate transactions; use a lock")
+    raise RedisError("WATCH is not supported, because Plait does not isolate transactions; use a lock")
 
 
 def exec_(request: Request) -> Reply:
     transaction = _take(request.session, "EXEC")
     if transaction.failed:
-        raise RedisError("EXECABORT Transaction discarded because of previous errors.")
+        raise RedisError("Transaction discarded because of previous errors.", "EXECABORT")
     return _run(request.session, transaction)
 
 
@@ -104,7 +104,7 @@ class _Replies:
 def _take(session: Session, name: str) -> Transaction:
     transaction, session.transaction = session.transaction, None
     if transaction is None:
-        raise RedisError(f"ERR {name} without MULTI")
+        raise RedisError(f"{name} without MULTI")
     return transaction
 
 

@@ -16,7 +16,6 @@ from gateways.sqs.request import Params, Request, Result
 from plait.wire.errors import NotFound
 
 PAGE_SIZE = 100
-_INVALID = "Invalid parameter: "
 T = TypeVar("T")
 
 
@@ -24,8 +23,14 @@ class TopicParams(Params):
     topic_arn: str
 
 
+class _InvalidParameter(AwsError):
+    def __init__(self, reason: str) -> None:
+        super().__init__("InvalidParameter", f"Invalid parameter: {reason}")
+        self.reason = reason
+
+
 def invalid(reason: str) -> AwsError:
-    return AwsError("InvalidParameter", _INVALID + reason)
+    return _InvalidParameter(reason)
 
 
 def no_such_topic() -> AwsError:
@@ -83,7 +88,8 @@ def in_attributes() -> Iterator[None]:
     try:
         yield
     except AwsError as error:
-        raise invalid(f"Attributes Reason: {error.message.removeprefix(_INVALID)}") from None
+        reason = error.reason if isinstance(error, _InvalidParameter) else error.message
+        raise invalid(f"Attributes Reason: {reason}") from None
 
 
 def boolean(name: str, value: str) -> str:

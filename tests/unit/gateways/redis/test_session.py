@@ -157,4 +157,4 @@ def test_encoding(reply, resp2, resp3):
 
 
 def test_error_text_cannot_become_a_second_reply():
-    assert encode(RedisError("ERR a\r\n+OK"), 2) == b"-ERR a  +OK\r\n"
+    assert encode(RedisError("a\r\n+OK"), 2) == b"-ERR a  +OK\r\n"
