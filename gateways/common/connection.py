@@ -26,7 +26,7 @@ WRITES_AT_ONCE = 16
 """Maximum socket writes of one connection before other tasks run."""
 THROTTLE_MS_MAX = 60_000
 """Maximum time for which the broker stops reading from a client after throttling one of its publishes."""
-MUTED_HEARTBEAT_S = 0.5
+PAUSED_HEARTBEAT_S = 0.5
 """Interval of heartbeats sent to a client while backpressure keeps the broker from reading its own."""
 FINAL_ERROR_S = 1.0
 """Timeout for sending the error to a client that is rejected before its handshake completes."""
@@ -313,13 +313,13 @@ class Connection:
     async def _until_reading(self, session: Session) -> None:
         """Wait until backpressure ends, sending heartbeats so that the client does not time out."""
         while True:
-            with trio.move_on_after(MUTED_HEARTBEAT_S if session.heartbeat_timeout_s else math.inf):
-                await self._until_unmuted(session)
+            with trio.move_on_after(PAUSED_HEARTBEAT_S if session.heartbeat_timeout_s else math.inf):
+                await self._until_resumed(session)
                 return
             if not (session.closing or session.write_buffer.size_bytes):
                 session.send_heartbeat()
 
-    async def _until_unmuted(self, session: Session) -> None:
+    async def _until_resumed(self, session: Session) -> None:
         clock = self._owner.clock
         while not session.closing:
             if session.throttle_ms:

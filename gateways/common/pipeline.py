@@ -66,8 +66,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._states: dict[object, Any] = {}
         self._dispatching = self._finishing = False
         self._pauses = 0
-        self._dismissed = False
-        """Whether the broker, not the client, ended the connection."""
+        self._closed_by_broker = False
 
     # called by the driver
 
@@ -148,7 +147,7 @@ class PipelinedSession(ABC, Generic[W, R]):
     def disconnect(self, reason: str = "") -> None:
         """Flush the output and close the socket. A reason is logged."""
         if not self.closing:
-            self._dismissed = True
+            self._closed_by_broker = True
             if reason:
                 log = structlog.get_logger(self.LOGGER)
                 log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)

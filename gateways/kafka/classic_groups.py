@@ -6,7 +6,7 @@ from typing import Any
 
 from gateways.kafka.consumer_protocol import CONSUMER, assigned_partitions, subscribed_topics
 from gateways.kafka.errors import Code, Scope
-from gateways.kafka.protocol_switch import stands_by
+from gateways.kafka.protocol_switch import should_retry_join
 from gateways.kafka.schemas.classic_groups import HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, SYNC_GROUP
 from gateways.kafka.session import Handlers, Request, Response
 from node.broker.kafka.classic_groups import Assignment, Caller, MemberProfile
@@ -45,7 +45,7 @@ async def join_group(request: Request) -> Response:
         joined = await groups.join(body.group_id, member_id, is_new, profile).wait()
     except PlaitError as error:
         code = group_error_code(request, error)
-        if body.protocol_type == CONSUMER and await stands_by(request, error, profile.topics):
+        if body.protocol_type == CONSUMER and await should_retry_join(request, error, profile.topics):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "member_id": body.member_id}
     response = {

@@ -100,7 +100,7 @@ def _length_layout(field: Field, of_array: bool) -> struct.Struct:
     return struct.Struct(">h" if field.kind == "string" and not of_array else ">i")
 
 
-def _arrange(fields: list[Field], version: int) -> tuple[list[list[Field]], dict[int, Field]]:
+def _group_fields(fields: list[Field], version: int) -> tuple[list[list[Field]], dict[int, Field]]:
     """Return a version's positional fields, with adjacent fixed-size ones grouped, and its tagged fields."""
     present = [each for each in fields if version in each.versions]
     groups: list[list[Field]] = []
@@ -139,7 +139,7 @@ class _Readers:
         self._flexible = flexible
 
     def struct(self, fields: list[Field]) -> _Read:
-        groups, tagged = _arrange(fields, self._version)
+        groups, tagged = _group_fields(fields, self._version)
         kind, flexible = _struct_class(fields), self._flexible
         steps: list[tuple[Any, Any, int]] = [
             ([each.name for each in group], _layout(group).unpack_from, _layout(group).size)
@@ -252,7 +252,7 @@ class _Writers:
         self._flexible = flexible
 
     def struct(self, fields: list[Field]) -> _Write:
-        groups, tagged = _arrange(fields, self._version)
+        groups, tagged = _group_fields(fields, self._version)
         known, flexible = frozenset(each.name for each in fields), self._flexible
         steps: list[tuple[Any, Any, Any, bool]] = [
             ([each.name for each in group], [each.default for each in group], _layout(group).pack, True)

@@ -10,7 +10,7 @@ from typing import Any
 from gateways.kafka.classic_groups import group_error_code
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.group_admin import GROUP_OPERATIONS
-from gateways.kafka.protocol_switch import stands_by
+from gateways.kafka.protocol_switch import should_retry_join
 from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
@@ -55,7 +55,9 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         status = await request.broker.kafka_groups.heartbeat(heartbeat).wait()
     except PlaitError as error:
         code = _REASONS.get(error.reason) or group_error_code(request, error)
-        if body.member_epoch == JOIN_EPOCH and await stands_by(request, error, body.subscribed_topic_names or ()):
+        if body.member_epoch == JOIN_EPOCH and await should_retry_join(
+            request, error, body.subscribed_topic_names or ()
+        ):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
     response: Response = {

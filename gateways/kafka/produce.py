@@ -33,15 +33,15 @@ class _Producer:
         self.runs = SequenceRuns()
         self.batches_pending = 0
         self._session = session
-        self._gone = False
+        self._released = False
 
     def on_wait(self, _: PlaitError, stored: Promise[Any]) -> None:
         self._session.pause_until(stored)
 
     def on_disconnect(self) -> None:
         """Drop the batches that wait under backpressure, since the client will send them again."""
-        if not self._gone:
-            self._gone = True
+        if not self._released:
+            self._released = True
             self._session.broker.publisher.client_gone(self._session.client)
 
 

@@ -18,12 +18,12 @@ RETRY_MS = 500
 """How long the response waits, because some clients retry at once."""
 
 
-class _Standby:
+class _SwitchState:
     def __init__(self, _: Session) -> None:
         self.is_logged = False
 
 
-async def stands_by(request: Request, error: PlaitError, topics: Collection[str]) -> bool:
+async def should_retry_join(request: Request, error: PlaitError, topics: Collection[str]) -> bool:
     """Return whether a consumer of `topics` whose join failed with `error` should retry it."""
     if not isinstance(error, WrongKind) or error.reason != "inconsistent_protocol":
         return False
@@ -34,9 +34,9 @@ async def stands_by(request: Request, error: PlaitError, topics: Collection[str]
         return failure.retriable
     if read is not None and not (read and read.issuperset(topics)):
         return False
-    standby, clock = request.session.state(_Standby), request.session.env.clock
-    if not standby.is_logged:
-        standby.is_logged = True
+    switch, clock = request.session.state(_SwitchState), request.session.env.clock
+    if not switch.is_logged:
+        switch.is_logged = True
         structlog.get_logger("plait.kafka").warning(
             "consumer waits for the members of the other group protocol to leave",
             group=group,

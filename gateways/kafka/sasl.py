@@ -39,9 +39,11 @@ class Exchange:
     async def _plain(self, token: str) -> str:
         if token.count("\0") != 2:
             raise AuthenticationFailed("the PLAIN token has no user name and password")
-        acting_as, user, password = token.split("\0")
-        if acting_as not in ("", user):
-            raise AuthenticationFailed(f"the authorization id {acting_as!r:.300} must be empty or the user name")
+        authorization_id, user, password = token.split("\0")
+        if authorization_id not in ("", user):
+            raise AuthenticationFailed(
+                f"the authorization id {authorization_id!r:.300} must be empty or the user name"
+            )
         await self._session.login.check_password(user, password)
         self._session.open()
         return ""

@@ -10,7 +10,7 @@ A command has a handler in a module that `handlers.py` lists:
 
     HANDLERS: Handlers = {
         "XLEN": Command(xlen, 2),  # the arity counts the name; -5 means at least 5
-        "XADD": Command(xadd, -5, lane=Lane.APPEND),
+        "XADD": Command(xadd, -5, overlap=OverlapKind.APPEND),
         "XREAD": Command(xread, -4, blocking=True),
         "XGROUP CREATE": Command(create, -5),  # a subcommand; XGROUP and XGROUP HELP are derived
     }
@@ -21,8 +21,8 @@ parses arguments with Redis's error texts. A handler may raise RedisError or Pla
 
 A handler is an async function, or a plain one that returns a reply or a Promise of one, which costs no task.
 
-Replies leave in order, and a connection runs one command at a time, except those with a `lane` (`overlap.py`).
-A handler in a lane without `targets` must fix its command's place in the order before it returns a Promise. If it
+Replies leave in order, and a connection runs one command at a time, except those that may `overlap`.
+Unless such a command has `targets`, its handler must fix its place in the order before it returns a Promise. If it
 cannot, it returns a coroutine, which runs alone.
 
 A disconnect cancels the task, or abandons the promise, of a `blocking` command. Other commands run to their end.

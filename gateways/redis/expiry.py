@@ -10,7 +10,7 @@ from gateways.redis.keys import Keys, type_of
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
 from gateways.redis.string_queue import run_now, submit
-from gateways.redis.table import Command, Handlers, Lane
+from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker import ChangeKeys
 from node.broker.redis.strings import Operation, Outcome
 from plait.wire.errors import NotFound
@@ -103,7 +103,9 @@ def _targets(deadline: str, unit_ms: int, request: Request) -> list[bytes] | Non
 
 
 def _expire_command(deadline: str, unit_ms: int) -> Command:
-    return Command(partial(expire, deadline, unit_ms), -3, Lane.EXPIRE, partial(_targets, deadline, unit_ms))
+    return Command(
+        partial(expire, deadline, unit_ms), -3, OverlapKind.EXPIRE, partial(_targets, deadline, unit_ms)
+    )
 
 
 HANDLERS: Handlers = {
@@ -111,9 +113,9 @@ HANDLERS: Handlers = {
     "PEXPIRE": _expire_command("after", 1),
     "EXPIREAT": _expire_command("at", 1_000),
     "PEXPIREAT": _expire_command("at", 1),
-    "PERSIST": Command(persist, 2, Lane.STRINGS),
-    "TTL": Command(partial(ttl, "after", 1_000), 2, Lane.STRINGS),
-    "PTTL": Command(partial(ttl, "after", 1), 2, Lane.STRINGS),
-    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2, Lane.STRINGS),
-    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2, Lane.STRINGS),
+    "PERSIST": Command(persist, 2, OverlapKind.STRINGS),
+    "TTL": Command(partial(ttl, "after", 1_000), 2, OverlapKind.STRINGS),
+    "PTTL": Command(partial(ttl, "after", 1), 2, OverlapKind.STRINGS),
+    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2, OverlapKind.STRINGS),
+    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2, OverlapKind.STRINGS),
 }

@@ -16,7 +16,7 @@ from gateways.redis.limits import DATABASES
 from gateways.redis.replies import OK, Reply, Status
 from gateways.redis.session import Context, Request
 from gateways.redis.string_queue import run_now, submit
-from gateways.redis.table import Command, Handlers, Lane
+from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker import KeyState, compile_glob
 from node.broker.redis.strings import Operation
 
@@ -187,10 +187,10 @@ async def _delete(request: Request, found: list[_Key]) -> int:
 
 
 HANDLERS: Handlers = {
-    "DEL": Command(delete, -2, Lane.STRINGS),
-    "UNLINK": Command(delete, -2, Lane.STRINGS),
-    "EXISTS": Command(exists, -2, Lane.STRINGS),
-    "TYPE": Command(type_, 2, Lane.STRINGS),
+    "DEL": Command(delete, -2, OverlapKind.STRINGS),
+    "UNLINK": Command(delete, -2, OverlapKind.STRINGS),
+    "EXISTS": Command(exists, -2, OverlapKind.STRINGS),
+    "TYPE": Command(type_, 2, OverlapKind.STRINGS),
     "KEYS": Command(keys, 2),
     "SCAN": Command(scan, -2),
     "DBSIZE": Command(dbsize, 1),

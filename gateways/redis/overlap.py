@@ -2,7 +2,7 @@
 
 Consecutive XADDs start at once and share a commit, and so do consecutive commands on strings. An XACK, XDEL,
 PUBLISH or EXPIRE of a stream *trails*: it starts when the commands before it have ended, together with others of
-its lane, and lets later ones go ahead. A crash can therefore leave an entry unacknowledged, but never
+its kind, and lets later ones go ahead. A crash can therefore leave an entry unacknowledged, but never
 acknowledged without the entry that was added before.
 """
 
@@ -17,7 +17,7 @@ from typing import NamedTuple, Protocol
 from gateways.redis.errors import RedisError
 from gateways.redis.metrics import Counters
 from gateways.redis.replies import Reply
-from gateways.redis.table import Command, Lane
+from gateways.redis.table import Command, OverlapKind
 from node.broker import Broker
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
@@ -52,53 +52,55 @@ class Overlap:
     def __init__(self, context: Context, error_reply: Callable[[Exception], Reply]) -> None:
         self._error_reply = error_reply
         self._context = context
-        self._lanes: set[Lane] = set()
+        self._kinds: set[OverlapKind] = set()
         self._key: bytes | None = None
         """The key of the commands, if they all have the same."""
-        self._trailed: dict[bytes, Lane] = {}
-        """The keys of the trailing commands, each with its last lane."""
+        self._trailed: dict[bytes, OverlapKind] = {}
+        """The keys of the trailing commands, each with its last kind."""
         self._started: deque[Promise[Reply]] = deque()
-        self._trailing: dict[Lane, list[_Trailing]] = {}
+        self._trailing: dict[OverlapKind, list[_Trailing]] = {}
         self._caught_up: Promise[None] | None = None
         """Set while trailing commands wait or run."""
 
     def admits(self, request: Request, before: int, after: int) -> bool:
         """Return whether a command may be passed to `start` while others run. It has `after` more behind it."""
-        (lane, _), lanes = _classify(request), self._lanes
-        if lane is Lane.NONE or Lane.NONE in lanes or len(self._trailed) > NODE_WINDOW:
+        (kind, _), kinds = _classify(request), self._kinds
+        if kind is OverlapKind.NONE or OverlapKind.NONE in kinds or len(self._trailed) > NODE_WINDOW:
             return False
-        if len(lanes) == 1 and lane in lanes and (lane is Lane.STRINGS or request.args[1] == self._key):
+        if len(kinds) == 1 and kind in kinds and (kind is OverlapKind.STRINGS or request.args[1] == self._key):
             return True
         if not after or before + after < STRICT_COMMANDS:
             return False
-        if lane is Lane.APPEND:
-            return Lane.STRINGS not in lanes and self._trailed.get(request.args[1]) is not Lane.DELETE
-        if lane is Lane.STRINGS:
-            return Lane.APPEND not in lanes and self._trailed.keys().isdisjoint(request.args)
-        return lane not in (Lane.ACK, Lane.DELETE) or Lane.PUBLISH not in lanes
+        if kind is OverlapKind.APPEND:
+            return (
+                OverlapKind.STRINGS not in kinds and self._trailed.get(request.args[1]) is not OverlapKind.DELETE
+            )
+        if kind is OverlapKind.STRINGS:
+            return OverlapKind.APPEND not in kinds and self._trailed.keys().isdisjoint(request.args)
+        return kind not in (OverlapKind.ACK, OverlapKind.DELETE) or OverlapKind.PUBLISH not in kinds
 
     def start(self, request: Request, is_alone: bool) -> Reply:
         """Return the command's reply, a Promise of it or a coroutine. `is_alone` means that nothing else runs."""
-        lane, targets = _classify(request)
-        key = request.args[1] if lane else b""
+        kind, targets = _classify(request)
+        key = request.args[1] if kind else b""
         if is_alone:
-            self._lanes, self._trailed, self._key = set(), {}, key
+            self._kinds, self._trailed, self._key = set(), {}, key
         elif key != self._key:
             self._key = None
-        if targets is not None and lane is not Lane.PUBLISH:
-            self._trailed[key] = max(lane, self._trailed.get(key, lane))
+        if targets is not None and kind is not OverlapKind.PUBLISH:
+            self._trailed[key] = max(kind, self._trailed.get(key, kind))
         if targets is not None and not is_alone:
-            self._lanes.add(lane)
-            return self._trail(lane, _Trailing(request, targets, Promise()))
+            self._kinds.add(kind)
+            return self._trail(kind, _Trailing(request, targets, Promise()))
         result = self._call(request)
         if targets is not None and isinstance(result, CoroutineType):
             result = self._as_promise(result)
         if isinstance(result, Promise):
-            self._lanes.add(lane)
-            if lane:
+            self._kinds.add(kind)
+            if kind:
                 self._remember(result)
         elif isinstance(result, CoroutineType):
-            self._lanes.add(Lane.NONE)
+            self._kinds.add(OverlapKind.NONE)
             return result if is_alone else self._after_the_others(result)
         return result
 
@@ -115,8 +117,8 @@ class Overlap:
             self._started.popleft()
         self._started.append(reply)
 
-    def _trail(self, lane: Lane, command: _Trailing) -> Promise[Reply]:
-        self._trailing.setdefault(lane, []).append(command)
+    def _trail(self, kind: OverlapKind, command: _Trailing) -> Promise[Reply]:
+        self._trailing.setdefault(kind, []).append(command)
         if self._caught_up is None:
             self._caught_up = Promise()
             self._context.node.tasks.spawn("redis trailing commands", self._catch_up, self._caught_up)
@@ -130,13 +132,13 @@ class Overlap:
         while self._trailing:
             trailing, self._trailing = self._trailing, {}
             await _wait_for(list(self._started))
-            for lane in sorted(trailing):
-                await self._run(_latest(trailing[lane]) if lane is Lane.EXPIRE else trailing[lane])
+            for kind in sorted(trailing):
+                await self._run(_latest(trailing[kind]) if kind is OverlapKind.EXPIRE else trailing[kind])
         self._caught_up = None
         caught_up.resolve(None)
 
     async def _run(self, commands: Iterable[_Trailing]) -> None:
-        """Run the commands of a lane together, except those with a common target."""
+        """Run the commands of a kind together, except those with a common target."""
         context = self._context
         running: list[Promise[Reply]] = []
         busy: set[Hashable] = set()
@@ -173,19 +175,19 @@ async def complete(reply: Promise[Reply], command: Awaitable[Reply]) -> None:
         reply.reject(error)
 
 
-def _classify(request: Request) -> tuple[Lane, Sequence[Hashable] | None]:
-    """Return a command's lane, and its targets if it trails."""
+def _classify(request: Request) -> tuple[OverlapKind, Sequence[Hashable] | None]:
+    """Return a command's overlap kind, and its targets if it trails."""
     command = request.command
     assert command is not None
     if command.targets is None:
-        return command.lane, None
+        return command.overlap, None
     try:
         targets = command.targets(request)
     except (RedisError, PlaitError):  # the handler reports it
-        return Lane.NONE, None
+        return OverlapKind.NONE, None
     if targets is not None:
-        return command.lane, targets
-    return Lane.STRINGS if command.lane is Lane.EXPIRE else Lane.NONE, None
+        return command.overlap, targets
+    return OverlapKind.STRINGS if command.overlap is OverlapKind.EXPIRE else OverlapKind.NONE, None
 
 
 def _latest(commands: list[_Trailing]) -> Iterable[_Trailing]:

@@ -11,7 +11,7 @@ from gateways.redis.group_reads import delivery_reply
 from gateways.redis.replies import NULL_ARRAY, Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_ids import entry_targets, format_id, parse_id, parse_range_end, parse_range_start
-from gateways.redis.table import Command, Handlers, Lane
+from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker.redis.stream_groups import DELIVERIES_MAX, Claim, Delivery, PendingQuery, StreamGroupHandle
 
 AUTO_CLAIM_COUNT = 100
@@ -154,7 +154,7 @@ def _parse_nack(args: list[bytes]) -> tuple[list[int], int | None, bool]:
 
 
 HANDLERS: Handlers = {
-    "XACK": Command(ack, -4, Lane.ACK, lambda request: entry_targets(request.args[1], request.args[3:])),
+    "XACK": Command(ack, -4, OverlapKind.ACK, lambda request: entry_targets(request.args[1], request.args[3:])),
     "XPENDING": Command(pending, -3),
     "XCLAIM": Command(claim, -6),
     "XAUTOCLAIM": Command(auto_claim, -6),

@@ -7,7 +7,7 @@ from functools import partial
 from gateways.redis.errors import RedisError, text
 from gateways.redis.replies import Push, Reply, Several
 from gateways.redis.session import Request, Session
-from gateways.redis.table import Command, Handlers, Lane
+from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker import SubscriptionKind
 from node.broker.redis.pubsub import ORDERED_BYTES_MAX
 
@@ -108,8 +108,8 @@ HANDLERS: Handlers = {
     "UNSUBSCRIBE": Command(partial(unsubscribe, CHANNEL), -1),
     "PUNSUBSCRIBE": Command(partial(unsubscribe, PATTERN), -1),
     "SUNSUBSCRIBE": Command(partial(unsubscribe, SHARD), -1),
-    "PUBLISH": Command(partial(publish, CHANNEL), 3, Lane.PUBLISH, _targets),
-    "SPUBLISH": Command(partial(publish, SHARD), 3, Lane.PUBLISH, _targets),
+    "PUBLISH": Command(partial(publish, CHANNEL), 3, OverlapKind.PUBLISH, _targets),
+    "SPUBLISH": Command(partial(publish, SHARD), 3, OverlapKind.PUBLISH, _targets),
     "PUBSUB CHANNELS": Command(partial(channels, CHANNEL), -2),
     "PUBSUB SHARDCHANNELS": Command(partial(channels, SHARD), -2),
     "PUBSUB NUMSUB": Command(partial(count_subscribers, CHANNEL), -2),

@@ -227,7 +227,7 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def close(self) -> None:
         """Redis would have run the commands that it has received, so they outlive a client that leaves."""
-        if (self._waiting or self._unparsed) and self.established and not (self._dismissed or self.blocked):
+        if (self._waiting or self._unparsed) and self.established and not (self._closed_by_broker or self.blocked):
             self._client_left = True
             self.end_input()
         else:
@@ -395,8 +395,8 @@ class Session(PipelinedSession[Parsed, Request]):
         size_bytes = budget.unparsed_bytes
         if not self.logged_in or size_bytes >= budget.share(limits.READ_AHEAD_SHARE, limits.READ_AHEAD_BYTES_MAX):
             return True
-        is_tight = self.node.pressure.memory_percent >= limits.READ_AHEAD_MEMORY_PERCENT
-        return is_tight and size_bytes >= limits.READ_AHEAD_BYTES_MIN
+        is_memory_low = self.node.pressure.memory_percent >= limits.READ_AHEAD_MEMORY_PERCENT
+        return is_memory_low and size_bytes >= limits.READ_AHEAD_BYTES_MIN
 
     def _may_overfill(self) -> bool:
         """A client may write a whole pipeline before it reads, and would wait forever for the broker to read."""

@@ -19,7 +19,7 @@ from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request, Session
 from gateways.redis.stream_ids import INVALID_ID, entry_targets, format_id, parse_id
 from gateways.redis.stream_options import parse_options
-from gateways.redis.table import Command, Handlers, Lane
+from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker import TopicView
 from node.broker.redis.streams import EXHAUSTED, Append
 from plait.wire.errors import NotFound, PlaitError
@@ -193,8 +193,10 @@ async def xsetid(request: Request) -> Reply:
 
 
 HANDLERS: Handlers = {
-    "XADD": Command(xadd, -5, Lane.APPEND),
-    "XDEL": Command(xdel, -3, Lane.DELETE, lambda request: entry_targets(request.args[1], request.args[2:])),
+    "XADD": Command(xadd, -5, OverlapKind.APPEND),
+    "XDEL": Command(
+        xdel, -3, OverlapKind.DELETE, lambda request: entry_targets(request.args[1], request.args[2:])
+    ),
     "XTRIM": Command(xtrim, -4),
     "XSETID": Command(xsetid, -3),
 }

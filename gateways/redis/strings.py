@@ -14,7 +14,7 @@ from gateways.redis.keys import Keys, is_created_by_redis, type_of, wrong_type
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.string_queue import ToReply, run_now, submit
-from gateways.redis.table import Command, Handlers, Lane
+from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker.redis.strings import NAMES_MAX, Operation, Outcome, Value
 
 CONDITIONS = {b"NX": "absent", b"XX": "present"}
@@ -176,4 +176,6 @@ _COMMANDS: dict[str, tuple[Callable[[Request], Reply], int]] = {
     "DECRBY": (partial(increment, -1), 3),
     "INCRBYFLOAT": (increment_float, 3),
 }
-HANDLERS: Handlers = {name: Command(handler, arity, Lane.STRINGS) for name, (handler, arity) in _COMMANDS.items()}
+HANDLERS: Handlers = {
+    name: Command(handler, arity, OverlapKind.STRINGS) for name, (handler, arity) in _COMMANDS.items()
+}

@@ -14,7 +14,7 @@ QUOTED_BYTES_MAX = 128
 """How much of an unknown command its error repeats."""
 
 
-class Lane(IntEnum):
+class OverlapKind(IntEnum):
     """The kinds of command that may overlap, in the order in which they run; see `overlap.py`."""
 
     NONE = 0
@@ -32,7 +32,7 @@ class Command:
     """Takes a `Request`, and returns a reply, a Promise of one or a coroutine."""
     arity: int
     """The number of arguments including the name, or its minimum, negated."""
-    lane: Lane = Lane.NONE
+    overlap: OverlapKind = OverlapKind.NONE
     targets: Callable[[Any], Sequence[Hashable] | None] | None = None
     """Makes the command trail. Returns what it changes, or None if this request must run alone."""
     blocking: bool = False

@@ -45,7 +45,7 @@ class Authenticator(BrokerService):
         self.logins: dict[Login, None] = {}
         """The completed logins of open connections."""
         self._throttle = LoginThrottle()
-        self._demanded = False
+        self._is_enabled_here = False
         self._mechanism: Any = None
         self._hashing = trio.Lock()
         self._verified: dict[str, bytes] = {}
@@ -54,7 +54,7 @@ class Authenticator(BrokerService):
     @property
     def required(self) -> bool:
         """Whether clients must log in: the cluster says so, or this node is about to make it say so."""
-        return self._demanded or self.accounts.enabled
+        return self._is_enabled_here or self.accounts.enabled
 
     def new_login(self, source: str, on_revoked: Callable[[str], None]) -> Login:
         """`source` is the client's IP address. `on_revoked` gets a reason and must close the connection."""
@@ -62,7 +62,7 @@ class Authenticator(BrokerService):
 
     async def enable(self, command: EnableAuthentication) -> None:
         """Refuse anonymous clients from now on, and turn authentication on for the cluster as soon as possible."""
-        self._demanded = True
+        self._is_enabled_here = True
         if self.accounts.enabled and not command.reset:
             _logger.info("authentication is already on; the admin password file is not used")
         elif not await self._submit(command):

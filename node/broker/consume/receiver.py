@@ -252,7 +252,7 @@ class _Request:
         for call in list(self._calls.values()):
             call.reject(_abandoned_error())
         for partition in {**self._asked, **self._runs}:
-            self._give_back(partition)
+            self._requeue(partition)
 
     async def _find_available(self, *, wait: bool) -> list[int]:
         """Return the partitions that have records. With `wait`, return as soon as one has.
@@ -287,7 +287,7 @@ class _Request:
                     if not _has_suspect(self._runs.get(partition, ())):
                         continue
                 self._runs.pop(partition, None)  # a suspected poison message must be received alone
-                self._give_back(partition)
+                self._requeue(partition)
 
     async def _lease(self, partition: int) -> None:
         self._asked[partition] = None
@@ -318,7 +318,7 @@ class _Request:
         for call in list(self._calls.values()):
             call.abandon()
 
-    def _give_back(self, partition: int) -> None:
+    def _requeue(self, partition: int) -> None:
         call = self._router.call_until_applied if self._options.hold else self._rpc.call
         call(self._topic.groups[partition], CancelReceiveRpc(self._owner, self._options.attempt))
 

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 from cluster.admission.limits import NodePressure
 from gateways.common.limits import ListenerLimits
 from gateways.redis.session import Context, Session
-from gateways.redis.table import Command, CommandTable, Lane
+from gateways.redis.table import Command, CommandTable, OverlapKind
 from replication.runtime.promise import Promise
 
 
@@ -23,7 +23,7 @@ class Scripted:
         node.pressure = NodePressure()
         node.auth.new_login.return_value.required = login_required
         table = {
-            "WRITE": Command(self._handle, -2, Lane.APPEND),
+            "WRITE": Command(self._handle, -2, OverlapKind.APPEND),
             "READ": Command(self._handle, -1),
             "BLOCK": Command(self._handle, -1, blocking=True),
             **dict(handlers),

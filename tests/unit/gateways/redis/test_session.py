@@ -5,7 +5,7 @@ import pytest
 from gateways.redis import limits
 from gateways.redis.errors import RedisError
 from gateways.redis.replies import NULL_ARRAY, OK, Pairs, Push, Several, Verbatim, encode
-from gateways.redis.table import Command, Lane
+from gateways.redis.table import Command, OverlapKind
 from plait.wire.errors import Unavailable
 from tests.unit.gateways.redis.scripted import Scripted, pack
 
@@ -31,7 +31,9 @@ def test_short_pipeline_and_the_last_command_keep_their_order_across_keys(count,
 
 def test_waiting_command_is_not_examined_again_for_each_reply():
     examined = []
-    test = Scripted({"LAST": Command(lambda request: OK, -2, Lane.DELETE, lambda request: examined.append(1))})
+    test = Scripted(
+        {"LAST": Command(lambda request: OK, -2, OverlapKind.DELETE, lambda request: examined.append(1))}
+    )
     test.session.receive(b"WRITE a\n" * 100 + b"LAST a\n")
     for promise in test.started:
         promise.resolve(1)
