@@ -12,21 +12,15 @@ loaded when it is first used, so that importing `plait` costs nothing.
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from plait.moved_modules import MovedModuleFinder
 from plait.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from plait import blocking as blocking
-    from plait.client.access_keys import AccessKey as AccessKey
-    from plait.client.browse import Held as Held
-    from plait.client.browse import Page as Page
-    from plait.client.browse import Peeked as Peeked
-    from plait.client.browse import PeekedMessage as PeekedMessage
-    from plait.client.browse import PendingRange as PendingRange
-    from plait.client.browse import Trace as Trace
-    from plait.client.browse import TraceEvent as TraceEvent
     from plait.client.client import Backlog as Backlog
     from plait.client.client import Client as Client
     from plait.client.client import Description as Description
@@ -34,22 +28,30 @@ if TYPE_CHECKING:
     from plait.client.client import Receipt as Receipt
     from plait.client.client import Topic as Topic
     from plait.client.client import connect as connect
-    from plait.client.consumer import Consumer as Consumer
     from plait.client.exchange import Exchange as Exchange
-    from plait.client.group import GroupSubscription as GroupSubscription
-    from plait.client.messages import Leased as Leased
-    from plait.client.messages import Message as Message
-    from plait.client.messages import Received as Received
-    from plait.client.producer import Producer as Producer
-    from plait.client.queue_admin import Redriven as Redriven
-    from plait.client.queue_admin import RedriveStatus as RedriveStatus
-    from plait.client.reader import Reader as Reader
-    from plait.client.receive import ReceivedMessage as ReceivedMessage
-    from plait.client.replies import RequestFailed as RequestFailed
-    from plait.client.shared_subscription import SharedConsumer as SharedConsumer
-    from plait.client.shared_subscription import SharedSubscription as SharedSubscription
-    from plait.client.subscription import Subscription as Subscription
+    from plait.client.messages.types import Leased as Leased
+    from plait.client.messages.types import Message as Message
+    from plait.client.messages.types import Received as Received
+    from plait.client.publishing.producer import Producer as Producer
+    from plait.client.queues.admin import Redriven as Redriven
+    from plait.client.queues.admin import RedriveStatus as RedriveStatus
+    from plait.client.queues.browse import Held as Held
+    from plait.client.queues.browse import Page as Page
+    from plait.client.queues.browse import Peeked as Peeked
+    from plait.client.queues.browse import PeekedMessage as PeekedMessage
+    from plait.client.queues.browse import PendingRange as PendingRange
+    from plait.client.queues.browse import Trace as Trace
+    from plait.client.queues.browse import TraceEvent as TraceEvent
+    from plait.client.queues.consumer import Consumer as Consumer
+    from plait.client.queues.receive import ReceivedMessage as ReceivedMessage
+    from plait.client.queues.replies import RequestFailed as RequestFailed
+    from plait.client.topics.group import GroupSubscription as GroupSubscription
+    from plait.client.topics.reader import Reader as Reader
+    from plait.client.topics.shared_subscription import SharedConsumer as SharedConsumer
+    from plait.client.topics.shared_subscription import SharedSubscription as SharedSubscription
+    from plait.client.topics.subscription import Subscription as Subscription
     from plait.client.transaction import Transaction as Transaction
+    from plait.client.users import AccessKey as AccessKey
     from plait.wire.errors import AlreadyExists as AlreadyExists
     from plait.wire.errors import AuthenticationFailed as AuthenticationFailed
     from plait.wire.errors import BadRequest as BadRequest
@@ -85,19 +87,27 @@ if TYPE_CHECKING:
     from plait.worker.handler import Reject as Reject
 
 _EXPORTS = {
-    "plait.client.queue_admin": ("RedriveStatus", "Redriven"),
-    "plait.client.access_keys": ("AccessKey",),
+    "plait.client.queues.admin": ("RedriveStatus", "Redriven"),
+    "plait.client.users": ("AccessKey",),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
-    "plait.client.consumer": ("Consumer",),
+    "plait.client.queues.consumer": ("Consumer",),
     "plait.client.exchange": ("Exchange",),
-    "plait.client.group": ("GroupSubscription",),
-    "plait.client.browse": ("Held", "Page", "Peeked", "PeekedMessage", "PendingRange", "Trace", "TraceEvent"),
-    "plait.client.receive": ("ReceivedMessage",),
-    "plait.client.messages": ("Leased", "Message", "Received"),
-    "plait.client.producer": ("Producer",),
-    "plait.client.reader": ("Reader",),
-    "plait.client.shared_subscription": ("SharedConsumer", "SharedSubscription"),
-    "plait.client.subscription": ("Subscription",),
+    "plait.client.topics.group": ("GroupSubscription",),
+    "plait.client.queues.browse": (
+        "Held",
+        "Page",
+        "Peeked",
+        "PeekedMessage",
+        "PendingRange",
+        "Trace",
+        "TraceEvent",
+    ),
+    "plait.client.queues.receive": ("ReceivedMessage",),
+    "plait.client.messages.types": ("Leased", "Message", "Received"),
+    "plait.client.publishing.producer": ("Producer",),
+    "plait.client.topics.reader": ("Reader",),
+    "plait.client.topics.shared_subscription": ("SharedConsumer", "SharedSubscription"),
+    "plait.client.topics.subscription": ("Subscription",),
     "plait.client.transaction": ("Transaction",),
     "plait.wire.errors": (
         "AlreadyExists",
@@ -132,11 +142,13 @@ _EXPORTS = {
         "WrongKind",
     ),
     "plait.wire.filters": ("Filter",),
-    "plait.client.replies": ("RequestFailed",),
+    "plait.client.queues.replies": ("RequestFailed",),
     "plait.worker.app": ("Worker",),
     "plait.worker.handler": ("Reject",),
 }
 _MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
+
+sys.meta_path.append(MovedModuleFinder())
 
 __all__ = sorted(["__version__", "blocking", *_MODULE_OF])
 

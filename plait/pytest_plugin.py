@@ -207,7 +207,7 @@ def _flush_redis(address: str) -> None:
     """Delete all Redis keys. Strings are not topics, so the native protocol cannot delete them."""
     import socket
 
-    from plait.client.address import parse_addresses
+    from plait.client.network.address import parse_addresses
 
     [target] = parse_addresses(address)
     with socket.create_connection(target, CLEAN_UP_S) as connection, connection.makefile("rb") as replies:
@@ -223,8 +223,8 @@ def _clean_up(address: str, namespace: str) -> None:
     """
     import socket
 
-    from plait.client.address import parse_addresses
-    from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
+    from plait.client.network.address import parse_addresses
+    from plait.client.network.protocol import ConnectionCore, ConnectionEnded, ResponseReceived
     from plait.wire.errors import InUse, NotFound, PlaitError
     from plait.wire.exchanges import DeleteExchange, ListExchanges
     from plait.wire.permissions import DeleteNamespace

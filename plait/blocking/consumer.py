@@ -11,11 +11,11 @@ from typing import NoReturn
 
 from plait.blocking.portal import Inbox, Portal
 from plait.blocking.wrapper import ContextWrapper, call, copy_doc
-from plait.client.consumer import Consumer as AsyncConsumer
-from plait.client.durations import Duration
-from plait.client.leases import error_text
-from plait.client.messages import Leased as AsyncLeased
-from plait.client.messages import Received
+from plait.client.messages.leases import error_text
+from plait.client.messages.types import Leased as AsyncLeased
+from plait.client.messages.types import Received
+from plait.client.queues.consumer import Consumer as AsyncConsumer
+from plait.client.runtime.durations import Duration
 
 
 class Leased(Received):

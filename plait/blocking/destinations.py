@@ -13,7 +13,7 @@ from plait.blocking.receive import Receivable
 from plait.blocking.wrapper import P, T, Wrapped, call, copy_doc, make
 from plait.client import client as source
 from plait.client.destination import Destination as AsyncDestination
-from plait.client.shared_subscription import SharedSubscription as AsyncSharedSubscription
+from plait.client.topics.shared_subscription import SharedSubscription as AsyncSharedSubscription
 
 D = TypeVar("D", bound=AsyncDestination)
 

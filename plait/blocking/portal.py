@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet
 
-from plait.client.connection import closed_error
-from plait.client.event_loop import declare_asyncio
+from plait.client.network.connection import closed_error
+from plait.client.runtime.event_loop import declare_asyncio
 
 INBOX_LINGER_S = 0.001
 """How long records and acks are collected before the event loop takes them, to save costly thread switches."""

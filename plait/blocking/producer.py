@@ -9,12 +9,12 @@ from typing import Any, Unpack
 
 from plait.blocking.portal import Inbox
 from plait.blocking.wrapper import ContextWrapper, copy_doc
-from plait.client.connection import closed_error
-from plait.client.delivery import DeliveryOptions
-from plait.client.exits import is_orderly
-from plait.client.messages import Headers, encode_message
-from plait.client.producer import Producer as AsyncProducer
-from plait.client.values import Text, Value
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.types import Headers, encode_message
+from plait.client.messages.values import Text, Value
+from plait.client.network.connection import closed_error
+from plait.client.publishing.producer import Producer as AsyncProducer
+from plait.client.runtime.event_loop import is_orderly
 
 Record = bytes | tuple[Any, ...]
 """A value alone, or the arguments of `send`."""

@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import Iterator
 
 from plait.blocking.wrapper import ContextWrapper, call, copy_doc
-from plait.client.group import GroupSubscription as AsyncGroupSubscription
-from plait.client.messages import Received
-from plait.client.reader import Position
-from plait.client.reader import Reader as AsyncReader
-from plait.client.subscription import Subscription as AsyncSubscription
+from plait.client.messages.types import Received
+from plait.client.topics.group import GroupSubscription as AsyncGroupSubscription
+from plait.client.topics.reader import Position
+from plait.client.topics.reader import Reader as AsyncReader
+from plait.client.topics.subscription import Subscription as AsyncSubscription
 
 PULL_RECORDS_MAX = 1_000
 """Maximum messages that a reader takes from the event loop thread at once."""

@@ -6,10 +6,10 @@ from typing import Any, NoReturn
 
 from plait.blocking.portal import Portal
 from plait.blocking.wrapper import I, Wrapped, call, copy_doc
-from plait.client.durations import Duration
-from plait.client.messages import Received
-from plait.client.receive import Receivable as AsyncReceivable
-from plait.client.receive import ReceivedMessage as AsyncReceivedMessage
+from plait.client.messages.types import Received
+from plait.client.queues.receive import Receivable as AsyncReceivable
+from plait.client.queues.receive import ReceivedMessage as AsyncReceivedMessage
+from plait.client.runtime.durations import Duration
 from plait.wire.errors import Closed
 
 

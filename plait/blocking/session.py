@@ -15,8 +15,8 @@ import anyio
 
 from plait.blocking.portal import Portal
 from plait.client import client as source
-from plait.client.connection import closed_error
-from plait.client.exits import is_orderly
+from plait.client.network.connection import closed_error
+from plait.client.runtime.event_loop import is_orderly
 from plait.wire.errors import Closed
 
 _open: dict[ProcessClient, None] = {}

@@ -11,10 +11,10 @@ from plait.blocking.destinations import Queue, Topic
 from plait.blocking.reader import Subscription
 from plait.blocking.receive import ReceivedMessage
 from plait.blocking.wrapper import ContextWrapper, call, copy_doc
-from plait.client.delivery import DeliveryOptions
-from plait.client.messages import Headers
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.types import Headers
+from plait.client.messages.values import Text, Value
 from plait.client.transaction import Transaction as AsyncTransaction
-from plait.client.values import Text, Value
 
 
 class Transaction(ContextWrapper[AsyncTransaction]):

@@ -12,37 +12,41 @@ from typing import Any, Literal
 import anyio
 from anyio.abc import TaskStatus
 
-from plait.client.access_keys import AccessKey, create_key, delete_key, list_keys
-from plait.client.accumulator import (
-    Accumulator,
-    AccumulatorOptions,
-)
-from plait.client.address import parse_target
-from plait.client.broker_warnings import log_warnings
-from plait.client.connection import Connection
-from plait.client.dead_letter import plain_settings, warn_if_missing
 from plait.client.destination import Description as Description
 from plait.client.destination import Kind
 from plait.client.destination import Receipt as Receipt
-from plait.client.durations import Duration, seconds
-from plait.client.environment import ClientEnvironment
-from plait.client.event_loop import on_asyncio
 from plait.client.exchange import Exchange, ExchangeType
-from plait.client.exits import is_orderly
-from plait.client.future import Future
-from plait.client.leaders import LeaderPool
-from plait.client.login import find_login
-from plait.client.permissions import Omitted, Patterns, grant, revoke
-from plait.client.queue import Backlog as Backlog
-from plait.client.queue import Queue as Queue
-from plait.client.queue_admin import delete, list_descriptions
-from plait.client.reader import locate
-from plait.client.replies import Replies
-from plait.client.tasks import BackgroundTasks
-from plait.client.tls import FilePath, tls_context, with_tls
-from plait.client.topic import Topic as Topic
+from plait.client.network.address import parse_target
+from plait.client.network.connection import Connection
+from plait.client.network.environment import ClientEnvironment
+from plait.client.network.login import find_login
+from plait.client.network.tasks import BackgroundTasks
+from plait.client.network.tls import FilePath, tls_context, with_tls
+from plait.client.publishing.accumulator import Accumulator
+from plait.client.publishing.pool import AccumulatorPool
+from plait.client.queues.admin import delete, list_descriptions
+from plait.client.queues.queue import Backlog as Backlog
+from plait.client.queues.queue import Queue as Queue
+from plait.client.queues.replies import Replies
+from plait.client.runtime.durations import Duration, seconds
+from plait.client.runtime.event_loop import is_orderly, on_asyncio
+from plait.client.runtime.future import Future
+from plait.client.settings import log_warnings, plain_settings, warn_if_missing
+from plait.client.topics.reader import locate
+from plait.client.topics.topic import Topic as Topic
 from plait.client.transaction import TRANSACTION_S, Transaction
-from plait.client.users import create_user, set_password
+from plait.client.users import (
+    AccessKey,
+    Omitted,
+    Patterns,
+    create_key,
+    create_user,
+    delete_key,
+    grant,
+    list_keys,
+    revoke,
+    set_password,
+)
 from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
 from plait.wire.exchanges import DeclareExchange, DescribeExchange, ListExchanges
 from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
@@ -81,12 +85,11 @@ class Client:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._leaders = LeaderPool(connection)
-        self._accumulators: dict[str, Accumulator] = {}
+        self._accumulators = AccumulatorPool(connection)
         self._tasks = BackgroundTasks(connection, self._on_end)
         self._closing: Future[None] | None = None
         self._closed = threading.Event()
-        self._replies = Replies(self)
+        self._replies = Replies(connection, self._accumulators, self.queue)
 
     @property
     def cluster_id(self) -> str:
@@ -106,7 +109,7 @@ class Client:
         Raises NotFound if the queue is missing and `create` is false, AlreadyExists if a given setting differs,
         WrongKind if the name belongs to a topic, NameInvalid or SettingInvalid.
         """
-        return Queue(self, await self._get_or_create("queue", name, create, settings))
+        return Queue(self, await self._get_or_create("queue", name, create, settings), self._replies)
 
     async def topic(self, /, name: str, *, create: bool = True, **settings: Any) -> Topic:
         """Return the named topic, creating it with `settings` if it does not exist.
@@ -301,7 +304,7 @@ class Client:
         try:
             await delete(self._connection, name)
         finally:
-            if (accumulator := self._accumulators.pop(name, None)) is not None:
+            if (accumulator := self._accumulators.by_name.pop(name, None)) is not None:
                 accumulator.close()
 
     def transaction(self, name: str, *, timeout_s: Duration = TRANSACTION_S) -> Transaction:
@@ -311,7 +314,7 @@ class Client:
         open one with the same name and fences its owner. The broker aborts the transaction after `timeout_s`
         seconds: from 1 to the cluster's `max_transaction_timeout_ms`, which is a day by default.
         """
-        return Transaction(self._connection, self._leaders, name, timeout_s)
+        return Transaction(self._connection, self._accumulators.leaders, name, timeout_s)
 
     async def transactions(self) -> Sequence[dict[str, Any]]:
         """List unfinished transactions, with fields such as name, state, began_ms, timeout_ms and partitions."""
@@ -418,46 +421,32 @@ class Client:
         self._closed.set()
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
-        settings = plain_settings(settings)
+        found = await self._describe_or_create(kind, name, create, plain_settings(settings))
+        self._accumulators.drop_stale(found.name, found.partitions)
+        return found
+
+    async def _describe_or_create(
+        self, kind: Kind, name: str, create: bool, settings: dict[str, Any]
+    ) -> Description:
         if not create and settings:
             raise SettingInvalid(
                 "Settings cannot be combined with `create=False`. Omit one, or use `change` to update settings."
             )
         try:
             if not create or not settings:
-                return self._drop_stale_accumulator(self._check_kind(kind, await self.describe(name)))
+                return self._check_kind(kind, await self.describe(name))
         except NotFound:
             if not create:
                 raise
         created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
         warn_if_missing(created.description, name, settings)
         log_warnings(created.description)
-        return self._drop_stale_accumulator(_description(created.description))
-
-    def _drop_stale_accumulator(self, result: Description) -> Description:
-        accumulator = self._accumulators.get(result.name)
-        if accumulator is not None and accumulator.partitions > result.partitions:
-            del self._accumulators[result.name]  # another client deleted and recreated it
-        return result
+        return _description(created.description)
 
     def _check_kind(self, kind: Kind, result: Description) -> Description:
         if result.kind != kind:
             raise WrongKind(f"{result.name!r} is a {result.kind}, not a {kind}; nothing was done.")
         return result
-
-    def _accumulator(self, name: str, partitions: int, group_by_priority: bool) -> Accumulator:
-        """Return the accumulator shared by `publish` and `publish_many` calls for a topic or queue."""
-        self._connection.check_usable()
-        accumulator = self._accumulators.get(name)
-        if accumulator is None or accumulator.options.group_by_priority != group_by_priority:
-            options = AccumulatorOptions(
-                deadline_s=self._connection.deadline_s, group_by_priority=group_by_priority
-            )
-            accumulator = self._accumulators[name] = Accumulator(
-                self._connection, self._leaders, name, partitions, options
-            )
-        accumulator.partitions = max(accumulator.partitions, partitions)
-        return accumulator
 
 
 class connect:  # noqa: N801 - used like a function: `async with plait.connect(...) as client`
@@ -479,7 +468,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     - `tls_cert`, `tls_key`: PEM files with a client certificate and its key. The defaults are
       PLAIT_TLS_CLIENT_CERT and PLAIT_TLS_CLIENT_KEY.
     - `ssl_context`: replaces these three. Any of the four turns TLS on for an address without a scheme.
-    - `outside`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
+    - `environment`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
+      `outside` is its former name.
 
     Leaving the block flushes publishes, cancels consumers and disconnects. Raises Unavailable if no broker
     responds, AuthenticationFailed, TlsFailed, UnsupportedVersion, or BadRequest for an invalid address.
@@ -497,9 +487,10 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         tls_cert: FilePath | None = None,
         tls_key: FilePath | None = None,
         ssl_context: ssl.SSLContext | None = None,
-        outside: ClientEnvironment | None = None,
+        environment: ClientEnvironment | None = None,
         user: str | None = None,
         password: str | None = None,
+        outside: ClientEnvironment | None = None,
     ) -> None:
         target = parse_target(address)
         self._addresses = target.addresses
@@ -511,7 +502,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         self._deadline_s = seconds(deadline_s)
         self._connect_timeout_s = seconds(connect_timeout_s)
         context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
-        self._environment = with_tls(outside if outside is not None else ClientEnvironment(), context)
+        self._environment = with_tls(environment or outside or ClientEnvironment(), context)
         self._client: Client | None = None
 
     def __await__(self) -> Generator[Any, None, Client]:

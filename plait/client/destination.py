@@ -6,11 +6,15 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, Unpack
+from typing import Any, Literal, Protocol, Unpack
 
 from anyio.lowlevel import checkpoint
 
-from plait.client.accumulator import (
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.types import Headers, Message, encode_message
+from plait.client.messages.values import Text, Value
+from plait.client.network.connection import Connection
+from plait.client.publishing.accumulator import (
     BATCH_BYTES,
     BATCH_BYTES_MAX,
     BUFFER_BYTES_MAX,
@@ -19,18 +23,12 @@ from plait.client.accumulator import (
     Compression,
     OpenBatch,
 )
-from plait.client.bulk import Encoded, Publishable, check_many, encode_all, encode_one
-from plait.client.connection import Connection
-from plait.client.delivery import DeliveryOptions
-from plait.client.durations import Duration, seconds
-from plait.client.ignored_options import IgnoredOptions
-from plait.client.messages import Headers, Message, encode_message
-from plait.client.producer import Producer
-from plait.client.values import Text, Value
+from plait.client.publishing.bulk import Encoded, Publishable, check_many, encode_all, encode_one
+from plait.client.publishing.ignored_options import IgnoredOptions
+from plait.client.publishing.pool import AccumulatorPool
+from plait.client.publishing.producer import Producer
+from plait.client.runtime.durations import Duration, seconds
 from plait.wire.errors import NotFound, PlaitError, RecordTooLarge, SettingInvalid
-
-if TYPE_CHECKING:
-    from plait.client.client import Client
 
 Kind = Literal["topic", "queue"]
 
@@ -71,18 +69,30 @@ class Description:
         return list(self.details.get("stuck", ()))
 
 
+class DestinationClient(Protocol):
+    """The part of `Client` that a topic or queue uses."""
+
+    _connection: Connection
+    _accumulators: AccumulatorPool
+
+    async def describe(self, name: str) -> Description: ...
+    async def change(self, /, name: str, **settings: Any) -> Description: ...
+    async def delete(self, name: str) -> None: ...
+
+
 class Destination:
     """Publishing and administration methods common to queues and topics."""
 
     arranged = False
     """Whether records may be grouped by priority within a batch."""
 
-    def __init__(self, client: Client, description: Description) -> None:
+    def __init__(self, client: DestinationClient, description: Description) -> None:
         self.name = description.name
         self.partitions = description.partitions
         self.settings = description.settings
         self._client = client
-        self._connection: Connection = client._connection
+        self._connection = client._connection
+        self._accumulators = client._accumulators
         self._ignored = IgnoredOptions(self.name, is_topic=description.kind == "topic")
 
     async def publish(
@@ -112,7 +122,7 @@ class Destination:
         data, key, pairs = encode_message(value, key, headers, delivery)
         if delivery:
             self._ignored.check(delivery)
-        accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
+        accumulator = self._accumulators.get(self.name, self.partitions, self.arranged)
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()
         if accumulator.is_full:
@@ -147,7 +157,7 @@ class Destination:
             await self._check_size(largest_bytes)
         else:
             records = map(self._encode_streamed, messages)
-        accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
+        accumulator = self._accumulators.get(self.name, self.partitions, self.arranged)
         batches: dict[OpenBatch, list[int]] = {}  # insertion indexes; other calls may share a batch
         count = 0
         try:
@@ -197,7 +207,7 @@ class Destination:
                 stored=0,
             )
         try:
-            self._client._accumulator(self.name, self.partitions, self.arranged).check_size(size_bytes)
+            self._accumulators.get(self.name, self.partitions, self.arranged).check_size(size_bytes)
         except RecordTooLarge as error:
             error.stored = 0
             raise
@@ -205,7 +215,8 @@ class Destination:
     async def _refresh_partitions(self) -> None:
         """Reload the partition count, in case the topic or queue was recreated with fewer partitions."""
         with suppress(PlaitError):
-            self._client._drop_stale_accumulator(await self.describe())
+            found = await self.describe()
+            self._accumulators.drop_stale(found.name, found.partitions)
 
     def producer(
         self,
@@ -238,7 +249,7 @@ class Destination:
             deadline_s=self._connection.deadline_s if deadline_s is None else seconds(deadline_s),
             group_by_priority=self.arranged,
         )
-        leaders = self._client._leaders
+        leaders = self._accumulators.leaders
         return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options), self._ignored)
 
     async def change(self, /, **settings: Any) -> Description:

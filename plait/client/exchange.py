@@ -6,10 +6,10 @@ import builtins
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Protocol, Unpack
 
-from plait.client.connection import Connection
-from plait.client.delivery import DeliveryOptions
-from plait.client.messages import Headers, encode_message
-from plait.client.values import Text, Value
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.types import Headers, encode_message
+from plait.client.messages.values import Text, Value
+from plait.client.network.connection import Connection
 from plait.wire.batch import MAX_BATCH_BYTES, packed_headers
 from plait.wire.checks import too_large
 from plait.wire.exchanges import Bind, DeleteExchange, ListBindings, PublishToExchange, Unbind

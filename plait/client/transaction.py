@@ -10,20 +10,22 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
 
 import anyio
 
-from plait.client.accumulator import Accumulator, AccumulatorOptions, PartitionBuffer
-from plait.client.connection import Connection, Reply
-from plait.client.delivery import DeliveryOptions
-from plait.client.durations import Duration, seconds
-from plait.client.leaders import LeaderPool
-from plait.client.leases import Settlement, lease_lost
-from plait.client.messages import Headers, Leased, encode_message
-from plait.client.receive import ReceivedMessage
-from plait.client.subscription import Subscription
-from plait.client.values import Text, Value
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.leases import Settlement, lease_lost
+from plait.client.messages.types import Headers, Leased, encode_message
+from plait.client.messages.values import Text, Value
+from plait.client.network.connection import Connection, Reply
+from plait.client.publishing.accumulator import Accumulator, AccumulatorOptions, PartitionBuffer
+from plait.client.publishing.leaders import LeaderPool
+from plait.client.queues.queue import Queue
+from plait.client.queues.receive import ReceivedMessage
+from plait.client.runtime.durations import Duration, seconds
+from plait.client.topics.subscription import Subscription
+from plait.client.topics.topic import Topic
 from plait.wire.errors import (
     BadRequest,
     Closed,
@@ -44,9 +46,6 @@ from plait.wire.transactions import (
     JoinTransaction,
     TakeInTransaction,
 )
-
-if TYPE_CHECKING:
-    from plait.client.client import Queue, Topic
 
 TRANSACTION_S = 20.0
 """Default timeout after which the broker aborts an uncommitted transaction."""

@@ -1,16 +1,29 @@
-"""Requests that set passwords. The client hashes them, so they never cross the network."""
+"""Requests that manage users: passwords, access keys and permissions.
+
+The client hashes passwords, so they never cross the network. It generates keys, so a retry stores the same one.
+"""
 
 from __future__ import annotations
 
 import secrets
+from base64 import b32encode, b64encode
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Any
 
 import anyio
 
-from plait.client.connection import Connection
+from plait.client.network.connection import Connection
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import SALT_BYTES, hash_password
-from plait.wire.responses import Empty
-from plait.wire.users import CreateUser, SetPassword
+from plait.wire.permissions import GrantPermissions, RevokePermissions
+from plait.wire.responses import Empty, Listed
+from plait.wire.users import CreateAccessKey, CreateUser, DeleteAccessKey, ListAccessKeys, SetPassword
+
+KEY_ID_PREFIX = "PLAK"
+Patterns = str | Sequence[str]
+"""One pattern or several."""
 
 
 async def create_user(connection: Connection, name: str, password: str, administrator: bool) -> None:
@@ -32,3 +45,70 @@ async def set_password(connection: Connection, name: str | None, password: str) 
 
 async def _hash(password: str) -> str:
     return await anyio.to_thread.run_sync(hash_password, password, secrets.token_bytes(SALT_BYTES))
+
+
+@dataclass(frozen=True, slots=True)
+class AccessKey:
+    """Credentials for SQS and SNS clients. The broker never returns the secret, so store it."""
+
+    key_id: str
+    secret: str = field(repr=False)
+    user: str
+
+
+async def create_key(connection: Connection, user: str | None) -> AccessKey:
+    key_id = KEY_ID_PREFIX + b32encode(secrets.token_bytes(10)).decode()
+    key = AccessKey(key_id, b64encode(secrets.token_bytes(30)).decode(), _owner(connection, user))
+    await connection.request(lambda: CreateAccessKey(0, key.user, key.key_id, key.secret), Empty)
+    return key
+
+
+async def list_keys(connection: Connection, user: str | None) -> Sequence[dict[str, Any]]:
+    owner = _owner(connection, user)
+    return (await connection.request(lambda: ListAccessKeys(0, owner), Listed)).items
+
+
+async def delete_key(connection: Connection, key_id: str, user: str | None) -> None:
+    owner = _owner(connection, user)
+    await connection.request(lambda: DeleteAccessKey(0, owner, key_id), Empty, idempotent=False)
+
+
+def _owner(connection: Connection, user: str | None) -> str:
+    if user is not None:
+        return user
+    if connection.login is None:
+        raise BadRequest("This client has no user: name the user whose access keys to manage.")
+    return connection.login.user
+
+
+class Omitted(Enum):
+    """The default of `revoke`'s patterns. It differs from any value that a program could compute by accident."""
+
+    OMITTED = "omitted"
+
+
+async def grant(
+    connection: Connection, user: str, namespace: str | None, *rights: Patterns
+) -> Sequence[dict[str, Any]]:
+    """`rights` are the read, write and configure patterns."""
+    read, write, configure = map(_as_list, rights)
+    namespace = connection.namespace if namespace is None else namespace
+    request = GrantPermissions(0, user, namespace, read, write, configure)
+    return (await connection.request(lambda: request, Listed)).items
+
+
+async def revoke(
+    connection: Connection, user: str, namespace: str | None, *rights: Patterns | Omitted
+) -> Sequence[dict[str, Any]]:
+    """Like `grant`. Removes everything in the namespace only if all `rights` are omitted."""
+    read, write, configure = ([] if isinstance(each, Omitted) else _as_list(each) for each in rights)
+    everything = all(isinstance(each, Omitted) for each in rights)
+    namespace = connection.namespace if namespace is None else namespace
+    request = RevokePermissions(0, user, namespace, read, write, configure, everything)
+    return (await connection.request(lambda: request, Listed, idempotent=everything)).items
+
+
+def _as_list(patterns: object) -> list[str]:
+    if not isinstance(patterns, Iterable):
+        raise BadRequest(f"Expected a pattern or a list of patterns, got {patterns!r:.100}; nothing was changed.")
+    return [patterns] if isinstance(patterns, str) else list(patterns)

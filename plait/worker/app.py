@@ -15,8 +15,8 @@ from typing import Any, Literal, TypeVar
 import anyio
 
 from plait.client.client import Client, Queue, connect
-from plait.client.durations import Duration, seconds
-from plait.client.reader import Position
+from plait.client.runtime.durations import Duration, seconds
+from plait.client.topics.reader import Position
 from plait.wire.errors import InUse, PlaitError, SettingInvalid, Unavailable
 from plait.wire.fields import I31_MAX
 from plait.wire.filters import Filter

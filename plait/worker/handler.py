@@ -12,7 +12,7 @@ import msgspec
 
 from plait import blocking
 from plait.client.client import Client
-from plait.client.messages import Leased, Received
+from plait.client.messages.types import Leased, Received
 from plait.wire.errors import SettingInvalid
 from plait.worker.messages import blocking_message
 from plait.worker.threads import Threads

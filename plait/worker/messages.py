@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, NamedTuple, cast
 
 from plait import blocking
-from plait.client.connection import Connection, closed_error
-from plait.client.durations import Duration
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
+from plait.client.network.connection import Connection, closed_error
+from plait.client.runtime.durations import Duration
 
 CLOSED_POLL_S = 0.5
 """How often a thread that waits for the event loop checks whether the client has closed."""

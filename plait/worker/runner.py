@@ -12,12 +12,12 @@ from typing import Any
 
 import anyio
 
-from plait.client.backoff import Backoff
 from plait.client.client import Client
-from plait.client.consumer import Consumer
-from plait.client.messages import Leased, Message
-from plait.client.replies import error_reply
-from plait.client.values import JSON
+from plait.client.messages.types import Leased, Message
+from plait.client.messages.values import JSON
+from plait.client.queues.consumer import Consumer
+from plait.client.queues.replies import error_reply
+from plait.client.runtime.backoff import Backoff
 from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import BadRequest, LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
 from plait.worker.handler import Handler, Reject

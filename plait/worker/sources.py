@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from plait.client.browse import Browsable
 from plait.client.client import Client
-from plait.client.consumer import Consumer
-from plait.client.reader import Position
+from plait.client.queues.browse import Browsable
+from plait.client.queues.consumer import Consumer
+from plait.client.topics.reader import Position
 from plait.wire.errors import PermissionDenied, WrongKind
 from plait.wire.filters import Filter
 from plait.wire.names import NAME_BYTES_MAX

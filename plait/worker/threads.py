@@ -15,7 +15,7 @@ from typing import Any
 
 import anyio
 
-from plait.client.timers import Timers
+from plait.client.runtime.timers import Timers
 
 
 class Threads:

@@ -20,7 +20,7 @@ import trio
 
 import plait
 from plait.client.client import Client, Queue, Topic
-from plait.client.producer import Producer
+from plait.client.publishing.producer import Producer
 from plait.wire.errors import PlaitError
 from tests.chaos.amqp_load import AmqpLoad
 from tests.chaos.events import Events

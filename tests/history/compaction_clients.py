@@ -11,7 +11,7 @@ from random import Random
 import trio
 
 from plait.client.client import Client, Topic
-from plait.client.messages import Message
+from plait.client.messages.types import Message
 from plait.wire.errors import PlaitError
 from tests.history.compaction_ledger import PRICES, Prices, Shown
 from tests.history.programs import LOOK_S, Machine, Program, as_it_is

@@ -12,8 +12,8 @@ from typing import Any
 import trio
 
 from plait.client.client import Client, Queue
-from plait.client.consumer import Consumer
-from plait.client.messages import Leased, Received
+from plait.client.messages.types import Leased, Received
+from plait.client.queues.consumer import Consumer
 from plait.wire.delivery import Delivery
 from plait.wire.errors import LeaseLost, PlaitError
 from tests.history.ledger import ACKNOWLEDGED, Book

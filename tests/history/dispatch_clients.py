@@ -13,7 +13,7 @@ from typing import Any
 import trio
 
 from plait.client.client import Client, Queue, Topic
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
 from plait.wire.errors import PlaitError
 from tests.history.ledger import Book, Place
 from tests.history.programs import LOOK_S, Consumer, Machine, Program, as_it_is

@@ -5,8 +5,8 @@ from __future__ import annotations
 from zlib import crc32
 
 from plait.client.client import Client, Topic
-from plait.client.consumer import Consumer
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
+from plait.client.queues.consumer import Consumer
 from plait.wire.errors import PlaitError
 from plait.wire.filters import Filter
 from tests.history.programs import Machine, Program, as_it_is

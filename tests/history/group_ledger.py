@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from plait.client.group import GroupSubscription
+from plait.client.topics.group import GroupSubscription
 
 
 class Sharing:

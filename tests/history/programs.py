@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
 import trio
 
 from plait.client.client import Client, Queue, Topic
-from plait.client.group import GroupSubscription
-from plait.client.messages import Leased, Received
+from plait.client.messages.types import Leased, Received
+from plait.client.topics.group import GroupSubscription
 from plait.wire.errors import AlreadyExists, LeaseLost, NotFound, PlaitError
 
 if TYPE_CHECKING:
-    from plait.client.producer import Producer
+    from plait.client.publishing.producer import Producer
     from tests.history.delivery_options import DeliveryLedger
     from tests.history.group_ledger import Sharing
     from tests.history.ledger import Book

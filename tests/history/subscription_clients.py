@@ -8,8 +8,8 @@ from typing import ClassVar
 import trio
 
 from plait.client.client import Client, Topic
-from plait.client.consumer import Consumer
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
+from plait.client.queues.consumer import Consumer
 from plait.wire.errors import LeaseLost, PlaitError
 from tests.history.ledger import Book
 from tests.history.programs import LOOK_S, Machine, Program

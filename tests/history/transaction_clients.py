@@ -14,8 +14,8 @@ from typing import Any
 import trio
 
 from plait.client.client import Client, Queue, Topic
-from plait.client.consumer import Consumer as Consuming
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
+from plait.client.queues.consumer import Consumer as Consuming
 from plait.client.transaction import Transaction
 from plait.wire.errors import PlaitError
 from tests.history.filter_clients import PICKED, ROUTE, FilteredConsumer, FilteredReader, is_picked, route_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
 from tests.history.ledger import ACKNOWLEDGED, IN_FLIGHT, Book, Broken, Place
 
 ORDERS = "orders"

@@ -12,7 +12,7 @@ from scramp import ScramClient
 
 import plait
 from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, environment
-from plait.client import login
+from plait.client.network import login
 from plait.wire import requests, responses, users
 from plait.wire.frames import FrameReader, encode_frame
 from tests.integration.clusters import free_port
@@ -280,7 +280,7 @@ def test_one_node_turns_authentication_on_for_the_cluster(tmp_path):
             prepared.create_user(f"user-{number}", SECRET)
             assert log_in(node, user=f"user-{number}", password=SECRET)
 
-        leaders = prepared._inner._leaders._leaders
+        leaders = prepared._inner._accumulators.leaders._leaders
         for number in range(2_000):
             queue.publish(b"", key=b"%d" % number)
             if any(each.connection is not None and each.connection.up for each in list(leaders.values())):

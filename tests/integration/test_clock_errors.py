@@ -14,7 +14,7 @@ from node.broker.redis.strings import Operation, Value
 from node.clock import monitor
 from node.coordinator.registry import coordinator_groups
 from node.node import Node
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from tests.integration.test_cluster_simulated import NATIVE_PORT, ClientStream, simulate
 from tests.sim.disk import SimDisk
 from tests.sim.environment import EPOCH_MS, SimClock, sim_environment
@@ -57,8 +57,8 @@ class Machine:
             gateway = NativeGateway(world.environment, self.node.broker, "broker", NATIVE_PORT)
             await gateway.start()
             nursery.start_soon(gateway.run)
-            outside = Outside(dial, self.random, self.right.wall_ms)
-            async with plait.connect(f"broker:{NATIVE_PORT}", outside=outside) as client:
+            client_environment = ClientEnvironment(dial, self.random, self.right.wall_ms)
+            async with plait.connect(f"broker:{NATIVE_PORT}", environment=client_environment) as client:
                 yield client
             await trio.sleep(1)
             await self.node.close()

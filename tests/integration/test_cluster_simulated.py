@@ -14,7 +14,7 @@ import trio.abc
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from plait.wire.errors import NotLeader, PlaitError
 from tests.integration.nodes import batch_of
 from tests.sampling import sampled
@@ -100,8 +100,12 @@ class World:
         async def connect(host: str, port: int) -> ClientStream:
             return ClientStream(await network.connect(host, port))
 
-        outside = Outside(connect, Random(self.random.getrandbits(64)), lambda: round(trio.current_time() * 1e3))
-        return plait.connect(f"{HOSTS[node_id]}:{NATIVE_PORT}" if node_id else ADDRESSES, outside=outside)
+        client_environment = ClientEnvironment(
+            connect, Random(self.random.getrandbits(64)), lambda: round(trio.current_time() * 1e3)
+        )
+        return plait.connect(
+            f"{HOSTS[node_id]}:{NATIVE_PORT}" if node_id else ADDRESSES, environment=client_environment
+        )
 
     def leader(self, name: str) -> int:
         """Return the leader of the first partition with the highest term."""

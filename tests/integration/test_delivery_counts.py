@@ -15,7 +15,7 @@ import pytest
 
 import plait
 from plait.bench.harness.broker_process import BrokerProcess
-from plait.client.browse import Browsable
+from plait.client.queues.browse import Browsable
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.virtual_time import in_virtual_time

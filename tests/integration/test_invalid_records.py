@@ -12,8 +12,8 @@ import plait
 from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
 from plait.cli.commands.publish import FilePublisher, InputFile
-from plait.client.accumulator import BATCH_BYTES
-from plait.client.record_rules import RecordRules
+from plait.client.publishing.accumulator import BATCH_BYTES
+from plait.client.publishing.record_rules import RecordRules
 from tests.integration.test_cli import CommandLine
 
 LIMIT = {"max_record_bytes": 1_000}

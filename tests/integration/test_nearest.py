@@ -12,8 +12,8 @@ import trio
 import plait
 from gateways.native.limits import FETCH_WAIT_MS_MAX
 from node.node import Node
-from plait.client import fetcher
-from plait.client.environment import Outside, Stream, connect_tcp
+from plait.client.network.environment import ClientEnvironment, Stream, connect_tcp
+from plait.client.topics import fetcher
 from plait.wire.batch import BatchBuilder
 from tests.integration.clusters import Cluster, retrying, running_cluster, until
 from tests.integration.nodes import batch_of
@@ -44,7 +44,7 @@ def address_of(node: Node) -> str:
 
 @asynccontextmanager
 async def client_of(node: Node, wires: Wires) -> AsyncIterator[plait.Client]:
-    async with plait.connect(address_of(node), outside=Outside(wires.connect)) as client:
+    async with plait.connect(address_of(node), environment=ClientEnvironment(wires.connect)) as client:
         yield client
 
 

@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 import plait
-from plait.client.partition_transfer import ExportInterrupted, PartitionExport, import_page
+from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport, import_page
 from tests.integration.clusters import NODES, running_cluster, until
 from tests.integration.test_cluster_simulated import simulate
 from tests.integration.test_compaction import SMALL, newest

@@ -11,8 +11,8 @@ import anyio.abc
 import pytest
 
 import plait
-from plait.client.group import GroupSubscription
-from plait.client.messages import Received
+from plait.client.messages.types import Received
+from plait.client.topics.group import GroupSubscription
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.virtual_time import in_virtual_time
 

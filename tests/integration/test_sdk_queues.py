@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 import plait
-from plait.client import accumulator
+from plait.client.publishing import accumulator
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.virtual_time import in_virtual_time
 

@@ -141,7 +141,8 @@ def test_publish_many_refuses_a_single_value(client, value):
 
 
 def test_json_does_not_import_pydantic():
-    code = "import plait.blocking, sys; plait.client.values.encode_value({}); sys.exit('pydantic' in sys.modules)"
+    encode = "plait.client.messages.values.encode_value({})"
+    code = f"import plait.blocking, sys; {encode}; sys.exit('pydantic' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

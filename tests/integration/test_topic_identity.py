@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import plait
-from plait.client import fetcher
-from plait.client.pinning import PinnedTopic
+from plait.client.network.metadata import PinnedTopic
+from plait.client.topics import fetcher
 from plait.pytest_plugin import PlaitBroker
 from plait.wire.filters import Filter
 from plait.wire.pinning import PinnedName

@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 import plait
-from plait.client.consumer import Consumer
+from plait.client.queues.consumer import Consumer
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_restarts import Broker

@@ -16,7 +16,7 @@ import pydantic
 import pytest
 
 import plait
-from plait.client import replies
+from plait.client.queues import replies
 from plait.wire.partitioning import partition_for_key
 from plait.worker.runner import Policy
 
@@ -485,7 +485,7 @@ async def test_replier_keeps_bounded_state_and_reports_a_missing_requester(clien
     await jobs.publish_many([plait.Message(b"", reply_to=name) for name in ("a", "b", "a", "gone", "")])
     async with jobs.consume() as consumer:
         assert [await jobs.reply(await anext(consumer), "hi") for _ in range(5)] == [True] * 3 + [False] * 2
-    assert set(client._accumulators) == {"jobs", "a"}
+    assert set(client._accumulators.by_name) == {"jobs", "a"}
 
 
 def test_blocking_request_and_reply(plait_broker):

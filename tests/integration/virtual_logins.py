@@ -11,7 +11,7 @@ import plait
 from cluster.model.account_commands import EnableAuthentication
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from plait.wire.passwords import hash_password
 from tests.integration.test_cluster_simulated import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
@@ -61,8 +61,12 @@ def secured(test):
             gateway = NativeGateway(environment, node.broker, HOST, NATIVE_PORT)
             await gateway.start()
             nursery.start_soon(gateway.run)
-            outside = Outside(dial, random, environment.clock.wall_ms)
-            site = Site(node.broker, partial(plait.connect, f"{HOST}:{NATIVE_PORT}", outside=outside), nursery)
+            client_environment = ClientEnvironment(dial, random, environment.clock.wall_ms)
+            site = Site(
+                node.broker,
+                partial(plait.connect, f"{HOST}:{NATIVE_PORT}", environment=client_environment),
+                nursery,
+            )
             site.admin = await site.connect("admin")
             await test(site)
             nursery.cancel_scope.cancel()

@@ -17,7 +17,7 @@ import trio
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from tests.integration.test_cluster_simulated import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
@@ -43,8 +43,10 @@ def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]
             gateway = NativeGateway(environment, node.broker, HOST, NATIVE_PORT)
             await gateway.start()
             nursery.start_soon(gateway.run)
-            outside = Outside(dial, random, environment.clock.wall_ms)
-            connect = partial(plait.connect, f"{HOST}:{NATIVE_PORT}", namespace="test", outside=outside)
+            client_environment = ClientEnvironment(dial, random, environment.clock.wall_ms)
+            connect = partial(
+                plait.connect, f"{HOST}:{NATIVE_PORT}", namespace="test", environment=client_environment
+            )
             await test(SimpleNamespace(connect=connect), **arguments)
             nursery.cancel_scope.cancel()
 

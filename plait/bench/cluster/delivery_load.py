@@ -15,7 +15,7 @@ import anyio
 from plait import Client, Consumer, Queue, connect
 from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Job, JobResult, wait_for_start
 from plait.bench.single.load import CONNECT_TIMEOUT_S, values
-from plait.client.delivery import DeliveryOptions
+from plait.client.messages.delivery import DeliveryOptions
 from plait.wire.errors import LeaseLost, OutcomeUnknown
 
 FLOW_LEASE_S = 10.0

@@ -24,9 +24,9 @@ from plait.cli.backup.directory import (
 )
 from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
 from plait.cli.backup.order import sources_first
+from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
 from plait.cli.common.output import Progress
-from plait.client.connection import Connection
-from plait.client.partition_transfer import ExportInterrupted, PartitionExport
+from plait.client.network.connection import Connection
 from plait.version import __version__
 from plait.wire.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings
 from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable

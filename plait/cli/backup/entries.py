@@ -9,7 +9,7 @@ from io import BufferedReader, BytesIO
 import cbor2
 
 from plait.cli.backup.directory import Entry, Omitted, read_items
-from plait.client.connection import Connection
+from plait.client.network.connection import Connection
 from plait.wire.backup import (
     MARKER_PREFIX,
     BackupDefinitions,

@@ -23,9 +23,9 @@ from plait.cli.backup.directory import (
     read_pages,
 )
 from plait.cli.backup.entries import list_definitions, list_pages, restore_entry, unfinished_restore
+from plait.cli.backup.partition_transfer import import_page
 from plait.cli.backup.record_limit import RecordLimit, first_unmet
 from plait.cli.common.output import Progress
-from plait.client.partition_transfer import import_page
 from plait.wire.backup import MARKER_PREFIX, BackupStrings
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, StaleGeneration
 from plait.wire.requests import Change, Delete

@@ -20,8 +20,8 @@ from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, flags_given, parse_position
 from plait.cli.common.session import usage_error, with_client
-from plait.client.browse import Browsable
-from plait.client.subscription import AUTO_COMMIT_S
+from plait.client.queues.browse import Browsable
+from plait.client.topics.subscription import AUTO_COMMIT_S
 from plait.config import exit_codes
 from plait.config.escaping import escape_bytes
 

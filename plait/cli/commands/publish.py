@@ -25,10 +25,10 @@ from plait.cli.common.options import (
 )
 from plait.cli.common.output import Progress, print_json, print_line
 from plait.cli.common.session import usage_error, with_client
-from plait.client.accumulator import BATCH_BYTES
-from plait.client.messages import encode_message
-from plait.client.record_rules import RecordRules
-from plait.client.values import Value
+from plait.client.messages.types import encode_message
+from plait.client.messages.values import Value
+from plait.client.publishing.accumulator import BATCH_BYTES
+from plait.client.publishing.record_rules import RecordRules
 from plait.config import exit_codes
 from plait.wire.delivery import GROUP, ONCE, PRIORITY
 

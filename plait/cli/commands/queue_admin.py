@@ -14,7 +14,7 @@ from plait.cli.commands.consume import Printer
 from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, HiddenAlias, Options
 from plait.cli.common.output import Progress, emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
-from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
+from plait.client.queues.admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
 from plait.config.escaping import escape
 

@@ -15,12 +15,12 @@ from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
-from plait.client import broker_warnings, dead_letter
+from plait.client.settings import broker_logger, dead_letter_logger
 from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 
-dead_letter.logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
-broker_warnings.logger.addHandler(warnings.WarningPrinter())
+dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
+broker_logger.addHandler(warnings.WarningPrinter())
 
 Kind = Literal["topic", "queue"]
 

@@ -37,9 +37,9 @@ from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
-from plait.client.browse import Browsable
-from plait.client.queue_admin import CLAIM_RECORDS
-from plait.client.shared_subscription import SharedOptions
+from plait.client.queues.admin import CLAIM_RECORDS
+from plait.client.queues.browse import Browsable
+from plait.client.topics.shared_subscription import SharedOptions
 
 app = App(name="subscription", help="Manage the subscriptions of a topic.")
 COLUMNS = (

@@ -14,7 +14,7 @@ from cyclopts import Group, Parameter
 from plait.config.values import is_none, parse_duration_ms, parse_seconds, parse_size
 
 if TYPE_CHECKING:
-    from plait.client.reader import Position
+    from plait.client.topics.reader import Position
 
 GLOBAL_GROUP = Group("Global options", sort_key=100)
 POSITIONS: dict[str, Literal["beginning", "end"]] = {

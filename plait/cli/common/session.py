@@ -14,7 +14,7 @@ import trio
 from plait import Client, PlaitError, connect
 from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
-from plait.client.address import redact
+from plait.client.network.address import redact
 from plait.config import exit_codes
 from plait.config.escaping import escape
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 import trio
 
-from plait.client import dead_letter
+from plait.client.settings import dead_letter_logger
 from tests.sim.pauses import NODE
 
 if TYPE_CHECKING:
@@ -79,12 +79,12 @@ def logs_to(events: Events) -> Iterator[None]:
 
     before = structlog.get_config()
     structlog.configure(processors=[take], wrapper_class=structlog.make_filtering_bound_logger(0))
-    sdk_level = dead_letter.logger.level
-    dead_letter.logger.setLevel(logging.ERROR)
+    sdk_level = dead_letter_logger.level
+    dead_letter_logger.setLevel(logging.ERROR)
     try:
         yield
     finally:
-        dead_letter.logger.setLevel(sdk_level)
+        dead_letter_logger.setLevel(sdk_level)
         structlog.configure(**before)
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from cluster.catalogue.machine import METADATA_GROUP
 from node.partition.actor import Partition
-from plait.client import broker_warnings
+from plait.client.settings import broker_logger
 from tests.sim.cluster.brokers.fleet_ending import FleetEnding
 from tests.sim.cluster.brokers.fleet_nemesis import FleetNemesis
 from tests.sim.cluster.brokers.membership_checker import MembershipChecker
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tests.sim.cluster.cluster import Process
     from tests.sim.cluster.plan import Plan
 
-broker_warnings.logger.addHandler(logging.NullHandler())  # many plans ask for two replicas
+broker_logger.addHandler(logging.NullHandler())  # many plans ask for two replicas
 
 SAFE_VOTERS = 3
 """Voters of a group that can lose one without harm."""

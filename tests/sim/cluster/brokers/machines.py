@@ -15,7 +15,7 @@ import trio.abc
 
 import plait
 from plait.client.client import Client
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from plait.wire.errors import PlaitError
 from tests.history.admin_clients import rescuers_of
 from tests.history.compaction_clients import merchants_of
@@ -107,11 +107,13 @@ class ClientMachine:
         async def dial(host: str, port: int) -> ClientStream:
             return ClientStream(await network.connect(host, port))
 
-        outside = Outside(dial, Random(self.random.getrandbits(64)), _wall_ms)
+        client_environment = ClientEnvironment(dial, Random(self.random.getrandbits(64)), _wall_ms)
         addresses = [f"{box.name}:{NATIVE_PORT}" for box in world.boxes]
         self.random.shuffle(addresses)
         deadline_s = (deadline_ms or world.plan.shape.deadline_ms) / 1_000
-        return plait.connect(addresses, deadline_s=deadline_s, connect_timeout_s=CONNECT_S, outside=outside)
+        return plait.connect(
+            addresses, deadline_s=deadline_s, connect_timeout_s=CONNECT_S, environment=client_environment
+        )
 
     async def _run(self) -> None:
         while not self.over.is_set():

@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 import plait
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from plait.wire import requests, responses
 from plait.wire.kinds import OPTION_HEARTBEAT
 from tests.integration.test_cluster_simulated import ClientStream
@@ -28,7 +28,7 @@ def sdk(server: Served) -> plait.connect:
     async def connect(host: str, port: int) -> ClientStream:
         return ClientStream((await server.connect()).stream)
 
-    return plait.connect("broker:1", outside=Outside(connect), deadline_s=1_000)
+    return plait.connect("broker:1", environment=ClientEnvironment(connect), deadline_s=1_000)
 
 
 @pytest.mark.parametrize(("lease_s", "timeout_s"), [(30, 60), (600, 600)])

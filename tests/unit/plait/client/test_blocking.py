@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 import plait.blocking
-from plait.client.environment import Outside
+from plait.client.network.environment import ClientEnvironment
 from tests.unit.plait.client.peer import Peer
 
 
@@ -17,7 +17,7 @@ def peer() -> Peer:
 
 
 def connect(peer: Peer) -> plait.blocking.connect:
-    return plait.blocking.connect(outside=Outside(peer.connect))
+    return plait.blocking.connect(environment=ClientEnvironment(peer.connect))
 
 
 def test_publishes_consumes_and_acknowledges(peer: Peer) -> None:

@@ -11,9 +11,9 @@ import trio
 import trio.testing
 
 import plait
-from plait.client import accumulator
-from plait.client.connection import DEAD_S
-from plait.client.environment import Outside
+from plait.client.network.connection import DEAD_S
+from plait.client.network.environment import ClientEnvironment
+from plait.client.publishing import accumulator
 from plait.wire.batch import read_header
 from plait.wire.declaration import Request
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
@@ -29,7 +29,7 @@ def peer() -> Peer:
 
 def connect(peer: Peer, deadline_s: float = 30.0) -> plait.connect:
     return plait.connect(
-        deadline_s=deadline_s, outside=Outside(peer.connect, Random(1), lambda: 1_700_000_000_000)
+        deadline_s=deadline_s, environment=ClientEnvironment(peer.connect, Random(1), lambda: 1_700_000_000_000)
     )
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from plait.client.address import parse_addresses
-from plait.client.delivery import DeliveryOptions
-from plait.client.messages import Received, header_pairs
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.types import Received, header_pairs
+from plait.client.network.address import parse_addresses
 from plait.wire.batch import BatchBuilder, iterate
 from plait.wire.errors import BadRequest, SettingInvalid
 

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from plait.client.messages import Leased
+from plait.client.messages.types import Leased
 from tests.history.compaction_ledger import Price, Prices
 from tests.history.transaction_ledger import TransactionLedger, TransactionRecord
 from tests.sim.cluster.brokers.leases import LeaseChecker

@@ -1,0 +1,65 @@
+"""Export and import of whole partitions, for `plait backup` and `plait restore`. Not part of the public SDK.
+
+Names are catalogue keys, including any namespace prefix. Only administrators may send these requests.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from plait.client.network.connection import Connection
+from plait.wire import Buffer
+from plait.wire.errors import NotFound, PlaitError
+from plait.wire.partition_transfer import ExportPage, ImportPage
+from plait.wire.responses import Ok
+
+
+class ExportInterrupted(PlaitError):
+    """The partition's leader no longer has the export. Discard its pages and export the partition again."""
+
+    code = "export_interrupted"
+
+
+class Page(NamedTuple):
+    data: bytes
+    records: int
+
+
+class PartitionExport:
+    """A copy of a partition as it is at the first `read`."""
+
+    def __init__(self, connection: Connection, name: str, partition: int) -> None:
+        self.records = 0
+        """The number of messages in all pages, known after the first."""
+        self._connection = connection
+        export_id = f"{connection.environment.random.getrandbits(128):032x}"
+        self._export = name, partition, export_id
+        self._offset = self._position = 0
+        self._is_complete = False
+
+    async def read(self) -> Page | None:
+        """Return the next page, or None after the last. Raises ExportInterrupted or another PlaitError."""
+        if self._is_complete:
+            return None
+        try:
+            response = await self._connection.request(
+                lambda: ExportPage(0, *self._export, self._offset, self._position), Ok
+            )
+        except NotFound as error:
+            if error.interrupted:
+                raise ExportInterrupted(error.message) from None
+            raise
+        self._offset, self._position, self._is_complete, records, self.records = response.fields
+        return Page(bytes(response.payload), records)
+
+
+async def import_page(
+    connection: Connection, name: str, partition: int, page: Buffer, *, hold: bool = False
+) -> bool:
+    """Import an export's next page into an empty partition, and return whether the partition is complete.
+
+    A page that is already imported changes nothing. With `hold`, pass the first page: the partition then only
+    starts to refuse publishes. Raises BadRequest if the partition is not empty, or a page is missing or malformed.
+    """
+    response = await connection.request(lambda: ImportPage(0, name, partition, hold), Ok, payload=[page])
+    return bool(response.fields[0])

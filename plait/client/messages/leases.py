@@ -1,0 +1,333 @@
+"""Tracking of a consumer's leases and batching of its settlements (ack, nack, reject, extend). Does no I/O.
+
+Settlements made in one event loop iteration share a SETTLE frame, and adjacent offsets merge into ranges.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from plait.client.runtime.future import Future
+from plait.wire.dead_letters import shorten_error
+from plait.wire.errors import LeaseLost
+
+SETTLE_FRAME_RANGES_MAX = 2_000
+"""Maximum ranges per SETTLE frame."""
+
+Range = tuple[int, int]
+"""(first, last) offsets, inclusive."""
+
+
+class Lease:
+    """A lease on consecutive records."""
+
+    __slots__ = (
+        "ahead",
+        "deliveries",
+        "first",
+        "incarnation",
+        "last",
+        "lease_id",
+        "open_records",
+        "partition",
+        "renewed_s",
+        "tracker",
+        "valid_until_s",
+    )
+
+    def __init__(
+        self,
+        tracker: LeaseTracker,
+        partition: int,
+        lease_id: int,
+        first: int,
+        count: int,
+        deliveries: int,
+        now_s: float,
+    ) -> None:
+        self.tracker = tracker
+        self.partition = partition
+        self.lease_id = lease_id
+        self.first = first
+        self.last = first + count - 1
+        self.deliveries = deliveries
+        self.open_records = count
+        """The number of unsettled records: those from `first` to `last` that are not in `ahead`."""
+        self.ahead: list[int] | None = None
+        """Offsets that were settled out of order."""
+        self.renewed_s = now_s
+        self.incarnation = tracker.incarnation
+        self.valid_until_s = 0.0
+        """The lease is certainly valid until this time. After it, the consumer checks with the broker first."""
+
+
+class Settlement:
+    """A batch of acks, nacks, rejects or lease extensions (one action, one partition), and its result."""
+
+    __slots__ = (
+        "_frames_open",
+        "_items",
+        "action",
+        "error",
+        "future",
+        "lost",
+        "partition",
+        "renews",
+        "span_ms",
+        "unawaited",
+    )
+
+    def __init__(self, partition: int, action: str, span_ms: int = 0, error: str = "") -> None:
+        self.partition = partition
+        self.action = action
+        self.span_ms = span_ms
+        self.error = error
+        """The text that a reject records on the dead letters."""
+        self.unawaited = False
+        """Whether the batch includes a call such as `ack_soon`, whose failure `Consumer.flush` must report."""
+        self.lost: list[Range] = []
+        self.renews: list[tuple[Lease, float]] = []
+        """The leases being extended, each with its new expiry time if the extension succeeds."""
+        self.future: Future[None] = Future()
+        self._items: list[list[int]] = []
+        self._frames_open = 0
+
+    def add(self, lease_id: int, first: int, last: int) -> None:
+        """Add a range, merging it with the previous one if adjacent."""
+        items = self._items
+        if items:
+            item = items[-1]
+            if item[2] + 1 == first and item[0] == lease_id:
+                item[2] = last
+                return
+        items.append([lease_id, first, last])
+
+    def frames(self, limit: int = SETTLE_FRAME_RANGES_MAX) -> list[list[list[int]]]:
+        """Take all ranges, sorted and merged, in frames of at most `limit` ranges."""
+        self._items.sort()
+        joined: list[list[int]] = []
+        for item in self._items:
+            if joined and joined[-1][0] == item[0] and joined[-1][2] + 1 >= item[1]:
+                joined[-1][2] = max(joined[-1][2], item[2])
+            else:
+                joined.append(item)
+        self._items = []
+        frames = [joined[at : at + limit] for at in range(0, len(joined), limit)]
+        self._frames_open = len(frames)
+        return frames
+
+    def on_response(self, lost: list[Range]) -> None:
+        """Handle one frame's response, which lists the ranges whose lease was lost."""
+        self.lost += lost
+        self._frames_open -= 1
+        if not self._frames_open:
+            for lease, until_s in self.renews:
+                intact = not any(first <= lease.last and lease.first <= last for first, last in self.lost)
+                lease.valid_until_s = until_s if intact else 0.0
+            self.future.resolve(None)
+
+    async def confirmed(self, offset: int) -> None:
+        """Wait for the response. Raises the request's error, or LeaseLost if the lease on `offset` was lost."""
+        await self.future.wait()
+        if self.lost:
+            await self.confirmed_all([(offset, offset)])
+
+    async def confirmed_all(self, ranges: Sequence[Range]) -> None:
+        """Wait for the response. Raises the request's error, or LeaseLost if a lease in `ranges` was lost."""
+        await self.future.wait()
+        for first, last in self.lost:
+            for low, high in ranges:
+                if first <= high and low <= last:
+                    raise lease_lost(self.partition, max(first, low), self.action)
+
+
+class LeaseTracker:
+    """All leases of one consumer. Calls `dirty` when acks or other settlements are waiting to be sent.
+
+    `incarnation` increases whenever the broker drops the consumer, which invalidates all earlier leases.
+    """
+
+    def __init__(self, dirty: Callable[[], None]) -> None:
+        self.incarnation = 0
+        self.open_records = 0
+        """The number of leased, unsettled records."""
+        self.source = ""
+        """The queue or topic that the records are from."""
+        self.subscription = ""
+        """The shared subscription's name, if `source` is a topic."""
+        self.namespace = ""
+        self.lost_records = 0
+        """The number of records whose `ack_soon`, `nack_soon` or `reject_soon` failed on a lost lease."""
+        self.check_usable: Callable[[], None] = lambda: None
+        """Raises if the client is closed, or belongs to another event loop or process."""
+        self._dirty = dirty
+        self._leases: dict[Lease, None] = {}
+        self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
+
+    def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
+        lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)
+        self._leases[lease] = None
+        self.open_records += count
+        return lease
+
+    def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> Settlement:
+        """Queue `action` (such as "ack") for one record. For "return" (nack), `span_ms` is the retry delay."""
+        if lease.incarnation != self.incarnation:
+            return lost_settlement(lease, offset, action)
+        if offset == lease.first:
+            lease.first = offset + 1
+        elif offset < lease.first:
+            return _covered(lease, action)
+        elif lease.ahead is None:
+            lease.ahead = [offset]
+        else:
+            lease.ahead.append(offset)
+        lease.open_records -= 1
+        self.open_records -= 1
+        if not lease.open_records:
+            del self._leases[lease]
+        settlement = self._settlements.get((lease.partition, action, span_ms, error))
+        if settlement is None:
+            settlement = self._open(lease.partition, action, span_ms, error)
+        settlement.add(lease.lease_id, offset, offset)
+        return settlement
+
+    def settle_up_to(
+        self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = ""
+    ) -> tuple[Settlement, list[Range]]:
+        """Settle a record and all earlier deliveries from its partition. Also return the affected ranges."""
+        if lease.incarnation != self.incarnation:
+            return lost_settlement(lease, offset, action), [(offset, offset)]
+        if offset < lease.first:
+            return _covered(lease, action), []
+        settlement, settled = self._open(lease.partition, action, span_ms, error), []
+        for each in list(self._leases):  # in the order of delivery
+            if each.partition == lease.partition:
+                for first, last in self._take_up_to(each, offset if each is lease else each.last):
+                    settlement.add(each.lease_id, first, last)
+                    settled.append((first, last))
+            if each is lease:
+                break
+        return settlement, settled
+
+    def _take_up_to(self, lease: Lease, offset: int) -> list[Range]:
+        """Mark a lease's unsettled records through `offset` as settled, and return their ranges."""
+        start, taken = lease.first, []
+        ahead = sorted(lease.ahead or ())
+        for settled in [*(each for each in ahead if start <= each <= offset), offset + 1]:
+            if start < settled:
+                taken.append((start, settled - 1))
+            start = settled + 1
+        lease.first = max(lease.first, offset + 1)
+        lease.ahead = [each for each in ahead if each > offset]
+        count = sum(last - first + 1 for first, last in taken)
+        lease.open_records -= count
+        self.open_records -= count
+        if not lease.open_records:
+            del self._leases[lease]
+        return taken
+
+    def settle_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> None:
+        """Ack, nack or reject a record without waiting. `Consumer.flush` reports failures."""
+        self._mark_unawaited(self.settle(lease, offset, action, span_ms, error))
+
+    def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> None:
+        """Ack, nack or reject a record and its partition's earlier deliveries, without waiting."""
+        self._mark_unawaited(self.settle_up_to(lease, offset, action, span_ms, error)[0])
+
+    def _mark_unawaited(self, settlement: Settlement) -> None:
+        settlement.unawaited = True
+        if settlement.future.error is not None:
+            self.check_usable()
+            self.lost_records += 1
+
+    def release(self, lease: Lease, count: int) -> None:
+        """Stop tracking `count` records of a lease without settling them."""
+        if lease.incarnation == self.incarnation:
+            lease.open_records -= count
+            self.open_records -= count
+            if not lease.open_records:
+                del self._leases[lease]
+
+    def untrack(self, lease: Lease, offset: int) -> None:
+        """Stop tracking a record that a transaction took over or whose lease was lost."""
+        if lease.incarnation == self.incarnation:
+            if lease.ahead is None:
+                lease.ahead = []
+            lease.ahead.append(offset)
+        self.release(lease, 1)
+        self._dirty()  # an abandoned consumer may be waiting for its last record
+
+    async def extend(self, lease: Lease, offset: int, span_ms: int) -> None:
+        """Extend one record's lease. Raises LeaseLost."""
+        self.check_usable()
+        if lease.incarnation != self.incarnation:
+            raise lease_lost(lease.partition, offset, "extend")
+        settlement = self._open(lease.partition, "extend", span_ms)
+        settlement.add(lease.lease_id, offset, offset)
+        await settlement.confirmed(offset)
+
+    def renew(self, now_s: float, older_s: float, span_ms: int) -> None:
+        """Extend every lease that was granted or renewed at least `older_s` seconds ago."""
+        for lease in self._leases:
+            if now_s - lease.renewed_s >= older_s:
+                lease.renewed_s = now_s
+                settlement = self._open(lease.partition, "extend", span_ms)
+                settlement.add(lease.lease_id, lease.first, lease.last)
+                settlement.renews.append((lease, now_s + span_ms / 1000))
+
+    def mark_unverified(self) -> None:
+        """Treat all leases as possibly expired, since the broker reports a timeout without naming the lease."""
+        for lease in self._leases:
+            lease.valid_until_s = 0.0
+
+    def collect(self) -> list[Settlement]:
+        """Take the settlements that are waiting to be sent."""
+        settlements = list(self._settlements.values())
+        self._settlements.clear()
+        return settlements
+
+    def forget(self) -> list[Settlement]:
+        """Drop all leases on disconnect or close, and return unsent acks and nacks for the caller to fail."""
+        self.incarnation += 1
+        self._leases.clear()
+        self.open_records = 0
+        return self.collect()
+
+    def _open(self, partition: int, action: str, span_ms: int, error: str = "") -> Settlement:
+        key = (partition, action, span_ms, error)
+        settlement = self._settlements.get(key)
+        if settlement is None:
+            settlement = self._settlements[key] = Settlement(partition, action, span_ms, error)
+            self._dirty()
+        return settlement
+
+
+def error_text(error: str | None) -> str:
+    """Return the text to send for `reject(error=...)`. Raises TypeError."""
+    if not isinstance(error, str | None):
+        raise TypeError(f"error must be a str, got {type(error).__name__}. For an exception, pass repr(error).")
+    return shorten_error(error or "")
+
+
+def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
+    return LeaseLost(
+        f"The lease of offset {offset} in partition {partition} ended before this {action}: it expired, or the "
+        "message was already acked, nacked or rejected, or it was claimed or purged. The message may be "
+        "redelivered. Settle each delivery once, and use longer leases (lease_s, auto_extend) for slow work.",
+        partition=partition,
+        offset=offset,
+    )
+
+
+def _covered(lease: Lease, action: str) -> Settlement:
+    """Return an already successful result for a record that an earlier `up_to=True` call settled."""
+    settlement = Settlement(lease.partition, action)
+    settlement.future.resolve(None)
+    return settlement
+
+
+def lost_settlement(lease: Lease, offset: int, action: str) -> Settlement:
+    settlement = Settlement(lease.partition, action)
+    settlement.future.reject(lease_lost(lease.partition, offset, action))
+    return settlement

@@ -1,0 +1,144 @@
+"""Conversion between application values and message bytes.
+
+Bytes are sent unchanged, text as UTF-8, and structured values as JSON. Pydantic models are recognised by their
+attributes, so pydantic is never imported.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import is_dataclass
+from typing import Any, ClassVar, Protocol
+
+import msgspec
+
+from plait.client.messages.model_aliases import with_validation_aliases
+from plait.wire import Buffer
+
+CONTENT_TYPE = "content-type"
+"""The header that holds the media type of a message's value."""
+JSON = "application/json"
+
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _PydanticModel(Protocol):
+    def model_dump_json(self) -> str: ...
+
+
+Text = Buffer | str
+"""A key or header value: bytes, or text that is sent as UTF-8."""
+Value = Text | Mapping[Any, Any] | list[Any] | _Dataclass | msgspec.Struct | _PydanticModel
+"""A message value: bytes, text, or a dict, list, dataclass, msgspec Struct or pydantic model to send as JSON."""
+
+
+def encode_text(content: object, field: str) -> bytes:
+    """Convert bytes or text to bytes. Raises TypeError, or ValueError for text that has no UTF-8 form."""
+    if type(content) is bytes:
+        return content
+    if isinstance(content, str):
+        try:
+            return content.encode()
+        except UnicodeEncodeError as error:
+            raise _surrogate_error(field, error) from None
+    if isinstance(content, bytes | bytearray | memoryview):
+        return bytes(content)  # the caller may modify its buffer before the batch is encoded
+    raise TypeError(f"{field} must be str or bytes, got {type(content).__name__}; convert it with str()")
+
+
+def encode_value(value: object) -> tuple[bytes, str | None]:
+    """Return a value's bytes, and its content type if it is JSON. Raises TypeError or ValueError."""
+    if isinstance(value, Text):
+        return encode_text(value, "value"), None
+    if not is_structured(value) and not isinstance(value, list):
+        raise TypeError(
+            "value must be bytes, str, a dict, a list, a dataclass, a msgspec Struct or a pydantic model, got "
+            f"{type(value).__name__}; put it in a dict, or encode it first"
+        )
+    try:
+        data = msgspec.json.encode(value, enc_hook=_to_json)
+    except UnicodeEncodeError as error:
+        raise _surrogate_error("value", error) from None
+    except RecursionError:
+        raise ValueError("value cannot be sent as JSON: it contains itself or is nested too deeply") from None
+    if b"null" in data:  # both libraries write NaN and infinity as null, which would silently lose the number
+        _check_finite(msgspec.to_builtins(value, enc_hook=_to_fields))
+    return data, JSON
+
+
+def is_structured(value: object) -> bool:
+    """Return whether a value is sent as a JSON object."""
+    if isinstance(value, type):
+        return False
+    return isinstance(value, Mapping | msgspec.Struct) or is_dataclass(value) or _is_model(value)
+
+
+def decode_json(data: bytes, into: Any = Any) -> Any:
+    """Parse JSON and validate it as the type `into`. Raises ValueError."""
+    try:
+        if hasattr(into, "__pydantic_validator__"):
+            return _validate(into, data)
+        return msgspec.json.decode(data, type=into, dec_hook=_from_json)
+    except (ValueError, msgspec.DecodeError, RecursionError) as error:
+        if not _is_json(data):
+            raise ValueError(f"the message is not valid JSON: {error}") from error
+        expected = into.__name__ if isinstance(into, type) else into
+        raise ValueError(f"the message's JSON does not match {expected}: {error}") from error
+
+
+def _is_model(value: object) -> bool:
+    return hasattr(type(value), "model_dump_json")
+
+
+def _to_json(value: Any) -> Any:
+    if _is_model(value):
+        return msgspec.Raw(value.model_dump_json(by_alias=True))
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise TypeError(
+        f"value cannot be sent as JSON: it contains a value of type {type(value).__name__}; convert that first"
+    )
+
+
+def _to_fields(value: Any) -> Any:
+    if _is_model(value):
+        return value.model_dump()
+    return dict(value) if isinstance(value, Mapping) else None
+
+
+def _from_json(into: Any, parsed: Any) -> Any:
+    if not hasattr(into, "__pydantic_validator__"):
+        raise TypeError(f"{into!r} cannot be read from JSON")
+    return _validate(into, msgspec.json.encode(parsed))
+
+
+def _validate(model: Any, data: bytes) -> Any:
+    return model.__pydantic_validator__.validate_json(with_validation_aliases(data, model))
+
+
+def _is_json(data: bytes) -> bool:
+    try:
+        msgspec.json.decode(data)
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return False
+    return True
+
+
+def _check_finite(plain: Any) -> None:
+    pending = [plain]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, float) and not math.isfinite(item):
+            raise ValueError(f"value contains {item}, which JSON cannot represent; use None or a string")
+        if isinstance(item, dict):
+            pending += item.values()
+        elif isinstance(item, list | tuple):
+            pending += item
+
+
+def _surrogate_error(field: str, error: UnicodeEncodeError) -> ValueError:
+    character = error.object[error.start]
+    return ValueError(f"{field} contains the lone surrogate {character!r}, which is not valid UTF-8; pass bytes")

@@ -1,0 +1,594 @@
+"""The client's broker connection: socket I/O around `ConnectionCore`, heartbeats, retries and reconnection.
+
+After a NotLeader redirect (see failover.py), the connection starts no new requests, gives those in flight DRAIN_S
+to finish, and reconnects.
+
+The rest of the client runs as callbacks of the connection, with no task per consumer, producer or message.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+import anyio
+
+from plait.client.network import forking
+from plait.client.network.environment import ClientEnvironment, Stream
+from plait.client.network.failover import Address, Failover
+from plait.client.network.login import Exchange, Login
+from plait.client.network.protocol import ConnectionCore, ConnectionEnded, ResponseReceived
+from plait.client.network.sockets import RECEIVE_BYTES_MAX
+from plait.client.network.transport import ENDED, Transport, transport_for
+from plait.client.runtime.backoff import Backoff
+from plait.client.runtime.event_loop import Event, EventLoop, new_event
+from plait.client.runtime.future import Future
+from plait.client.runtime.timers import Timers
+from plait.wire import Buffer
+from plait.wire.declaration import Request
+from plait.wire.errors import (
+    BadRequest,
+    Closed,
+    LimitReached,
+    NotLeader,
+    OutcomeUnknown,
+    PlaitError,
+    TimedOut,
+    TlsFailed,
+    Unavailable,
+)
+from plait.wire.kinds import FEATURE_END_POLL
+from plait.wire.requests import EndPoll, Ping
+from plait.wire.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
+
+FINAL_WRITE_S = 0.5
+"""Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
+CLOSE_S = 1.0
+"""Timeout for closing the socket."""
+CONNECT_ATTEMPT_S = 5.0
+"""Timeout for one attempt at the TCP connection and handshake."""
+QUIET_S = 10.0
+"""The client sends a PING after receiving nothing for this long."""
+DEAD_S = 15.0
+"""The connection is dropped after receiving nothing for this long, which detects half-open sockets."""
+FAILOVER_CONNECT_ATTEMPT_S = 1.5
+"""Shorter connect timeout, used when there is another broker to fail over to."""
+FAILOVER_QUIET_S = 2.0
+"""Shorter time without incoming data before a PING, used when there is another broker to fail over to."""
+FAILOVER_DEAD_S = 3.5
+"""Shorter time without incoming data before disconnecting, used when there is another broker to fail over to."""
+PINGS_PER_TIMEOUT = 4
+"""Heartbeats sent within the broker's heartbeat timeout."""
+DRAIN_S = 0.25
+"""Time allowed for in-flight requests before following a redirect."""
+
+R = TypeVar("R")
+Reply = Ok | PlaitError
+Callback = Callable[[Reply], None]
+
+
+class Listener(Protocol):
+    """An observer of connect and disconnect events."""
+
+    def on_connect(self) -> None: ...
+
+    def on_disconnect(self) -> None: ...
+
+
+class Receiver(Protocol):
+    """The recipient of deliveries for one consumer tag."""
+
+    failed: bool
+
+    def on_deliver(self, deliver: Deliver) -> None: ...
+
+    def on_gone(self, error: PlaitError) -> None: ...
+
+    async def cancel(self) -> None: ...
+
+
+class Member(Protocol):
+    """A consumer group member that must leave when the client closes."""
+
+    async def leave(self) -> None: ...
+
+    def abandon(self) -> None: ...
+
+
+class Connection:
+    """Maintains a connection to one of the given brokers while `run` is running."""
+
+    def __init__(
+        self,
+        addresses: Sequence[tuple[str, int]],
+        name: str,
+        namespace: str,
+        deadline_s: float,
+        environment: ClientEnvironment,
+        login: Login | None = None,
+    ) -> None:
+        self.login = login
+        self.deadline_s = deadline_s
+        self.environment = environment
+        self.loop = EventLoop()
+        self.timers = Timers(self.loop)
+        self.incarnation = 0
+        """The number of successful connects."""
+        self.closed = False
+        self.fatal: PlaitError | None = None
+        """The error that permanently stopped reconnection."""
+        self.listeners: dict[Listener, None] = {}
+        self.receivers: dict[int, Receiver] = {}
+        self.memberships: dict[Member, None] = {}
+        self.cancellations: dict[Future[None], None] = {}
+        """Consumer cancellations without a waiting caller. Closing waits for them, because acks precede them."""
+        self.spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None] = _spawn_unset
+        """Starts a task that runs until the client closes. Set by the connection's owner."""
+        self.name = name
+        self.welcome: Welcome | None = None
+        """The most recent handshake response."""
+        self._failover = Failover(addresses, environment.random)
+        self.namespace = namespace
+        self._core: ConnectionCore[Callback] | None = None
+        self._draining = new_event()
+        self._response_received: Event | None = None
+        self._up: Future[None] = Future()
+        self._down_since_s = anyio.current_time()
+        self._last_error: Exception | None = None
+        self._no_majority: Unavailable | None = None  # says more than the errors of the missing nodes
+        self._tags = 0
+        self._collectors: dict[Callable[[], None], None] = {}
+        self._unsent: deque[Callback] | None = None  # set while a disconnect is being handled
+        self._transport: Transport | None = None
+        self._last_received_s = 0.0
+        self._cleanups: deque[Callable[[], None]] = deque()
+        self._running: anyio.CancelScope | None = None
+
+    # Interface for the rest of the client
+
+    @property
+    def up(self) -> bool:
+        return self._core is not None
+
+    @property
+    def ready(self) -> bool:
+        """Whether new requests may start: the connection is up and not draining for a redirect."""
+        return self._core is not None and not self._draining.is_set()
+
+    @property
+    def can_fail_over(self) -> bool:
+        """Whether there is another broker to fail over to, in which case shorter timeouts apply."""
+        return self._failover.has_alternative
+
+    @property
+    def outage_error(self) -> PlaitError | None:
+        """The error to raise if the client is closed, has failed, or was disconnected for `deadline_s`."""
+        if self.fatal is not None or self.closed:
+            return self.fatal or closed_error()
+        if self.up or anyio.current_time() - self._down_since_s < self.deadline_s:
+            return None
+        return self.unavailable(self.deadline_s)
+
+    @property
+    def deadline_at_s(self) -> float:
+        """The deadline, on the event loop's clock, of an operation that starts now."""
+        return anyio.current_time() + self.deadline_s
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster id in the most recent handshake, or "" before the first."""
+        return self.welcome.cluster_id if self.welcome is not None else ""
+
+    def check_usable(self) -> None:
+        """Raise Closed if the client is closed, or RuntimeError if the caller is not on its event loop."""
+        if self.closed:
+            raise self.fatal or closed_error()
+        if self.loop.is_current:
+            return
+        if self.loop.inherited:
+            raise RuntimeError(
+                "This async client was connected before the process forked. Connect in the child process, for "
+                "example in the application's startup hook."
+            )
+        raise RuntimeError(
+            "This async client belongs to another event loop. Connect once in each loop, or use "
+            "plait.blocking, whose client works from any thread."
+        )
+
+    def supports(self, feature: str) -> bool:
+        """Return whether the broker advertised `feature` in the most recent handshake."""
+        return self.welcome is not None and self.welcome.has(feature)
+
+    def new_tag(self) -> int:
+        self._tags += 1
+        return self._tags
+
+    def post(self, request: Request, callback: Callback, payload: Sequence[Buffer] = ()) -> None:
+        """Send a request and invoke the callback once with its response or error.
+
+        Requires `up`, except in a callback or listener that runs because of a disconnect. That may see state from
+        before the disconnect, and its request fails as unsent. The callback may run outside any task and must not
+        block.
+        """
+        if self._unsent is not None:
+            self._unsent.append(callback)
+            return
+        assert self._core is not None, "posted without a connection"
+        assert self._transport is not None, "set together with the core"
+        self._core.request(request, callback, payload)
+        self._transport.write_soon()
+
+    def end_poll(self, request: Request | None) -> None:
+        """End a long poll whose response is no longer needed, so that it does not use up the broker's limit."""
+        if request and self._core and self._core.is_polling(request) and self.supports(FEATURE_END_POLL):
+            self.post(EndPoll(0, request.correlation), ignore_reply)
+
+    def before_write(self, collect: Callable[[], None]) -> None:
+        """Call `collect` just before the next socket write so it can add batched requests, or now if offline."""
+        if self._transport is None:
+            collect()
+        else:
+            self._collectors[collect] = None
+            self._transport.write_soon()
+
+    def schedule_cleanup(self, clean_up: Callable[[], None]) -> None:
+        """Run `clean_up` before the next socket write. Safe to call from a finalizer in any thread."""
+        self._cleanups.append(clean_up)
+        if self.loop.is_current and not self.closed and self._transport is not None:
+            self._transport.write_soon()
+
+    async def request(
+        self,
+        build_request: Callable[[], Request],
+        result: type[R],
+        *,
+        idempotent: bool = True,
+        payload: Sequence[Buffer] = (),
+    ) -> R:
+        """Send a request and return its result, retrying transient errors until the deadline.
+
+        A request whose response was lost is retried only if `idempotent`. Raises PlaitError. A final transient
+        error becomes OutcomeUnknown if an earlier attempt may have taken effect.
+        """
+        ambiguous: list[PlaitError] = []
+        try:
+            return await self._request(build_request, result, idempotent, ambiguous, payload)
+        except PlaitError as error:
+            ended = isinstance(error, Closed) or error is self.fatal
+            if ambiguous and not error.unknown and (error.retriable or ended):
+                raise OutcomeUnknown(
+                    "A request got no response: it may or may not have been carried out. Retrying "
+                    f"failed: {error.message}"
+                ) from error
+            raise
+
+    async def _request(
+        self,
+        build_request: Callable[[], Request],
+        result: type[R],
+        idempotent: bool,
+        ambiguous: list[PlaitError],
+        payload: Sequence[Buffer],
+    ) -> R:
+        """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
+        deadline_s = self.deadline_at_s
+        backoff = Backoff(self.environment.random)
+        while True:
+            await self.wait_until_up(deadline_s - anyio.current_time())
+            future: Future[Ok] = Future()
+            request = build_request()
+            self.post(request, partial(_complete, future), payload)
+            try:
+                with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
+                    return read_result(result, await future.wait())  # type: ignore[type-var]  # R is a result class
+            except TimeoutError:
+                raise _timeout_error(self.deadline_s, idempotent and request.READ_ONLY) from None
+            except PlaitError as error:
+                if error.unknown and not request.READ_ONLY:
+                    ambiguous.append(error)
+                if not error.retriable or (error.unknown and not idempotent) or _is_lasting_limit(error):
+                    raise
+                wait_s = max(error.retry_after_s, backoff.next_s())
+                if anyio.current_time() + wait_s >= deadline_s:
+                    raise
+                await anyio.sleep(wait_s)
+            finally:
+                self.end_poll(request)
+
+    async def wait_until_up(self, within_s: float) -> None:
+        """Wait for a connection. Raises Unavailable after `within_s` seconds, Closed, UnsupportedVersion."""
+        self.check_usable()
+        deadline_s = anyio.current_time() + within_s
+        while not self.ready:
+            if self.fatal is not None or self.closed:
+                raise self.fatal or closed_error()
+            left_s = deadline_s - anyio.current_time()
+            if left_s <= 0:
+                raise self.unavailable(within_s)
+            with anyio.move_on_after(left_s):
+                await self._up.wait_done()
+
+    def unavailable(self, waited_s: float) -> Unavailable:
+        """Build the error for when no broker is reachable."""
+        where = ", ".join(f"{host}:{port}" for host, port in self._failover.addresses)
+        if (refusal := self._no_majority) is not None:
+            message = f"No broker at {where} accepted the connection within {waited_s:.3g} s: {refusal.message}"
+            return Unavailable(message, **refusal.details)
+        cause = f" ({self._last_error})" if self._last_error is not None else ""
+        return Unavailable(
+            f"No broker answered at {where} within {waited_s:.3g} s{cause}; nothing was done. "
+            "Check that `plait serve` runs and listens there."
+        )
+
+    # Connection lifecycle
+
+    async def run(self) -> None:
+        """Reconnect until cancelled, closed or permanently rejected by a broker."""
+        with anyio.CancelScope() as self._running:
+            while self.fatal is None and not self.closed:
+                address, wait_s = self._failover.next()
+                if wait_s > 0:
+                    await anyio.sleep(wait_s)
+                await self._attempt(address)
+                self._failover.on_disconnect(anyio.current_time())
+        self._up.resolve(None)  # wake waiters so that they see `fatal`
+        if not self.closed:
+            self._wake_waiters()
+
+    def close(self) -> None:
+        """Disconnect, and make waiting and later calls raise Closed."""
+        if not self.closed:
+            self.closed = True
+            if self._running is not None:
+                self._running.cancel()
+            self._up.resolve(None)
+            self._wake_waiters()
+
+    async def _attempt(self, address: Address) -> None:
+        """Connect to one address and serve the connection until it ends."""
+        stream: Stream | None = None
+        try:
+            try:
+                exchange = await self.login.begin() if self.login is not None else None
+                client_first = exchange.client_first if exchange is not None else ""
+                core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace, client_first)
+                with anyio.fail_after(FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S):
+                    stream = await self.environment.connect(*address)
+                    forking.track(stream)
+                    await self._handshake(stream, core, address, exchange)
+            except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
+                self._record_error(error)
+                self.fatal = self._failover.on_failed_attempt(error)
+                if isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
+                    self.fatal = error  # a retry would get the same response
+                if isinstance(error, Unavailable) and error.missing_nodes is not None:
+                    self._no_majority = error
+            else:
+                self._no_majority = None
+                await self._serve(stream, core)
+        finally:
+            if stream is not None:  # also on cancellation, or the broker would keep waiting
+                forking.untrack(stream)
+                with anyio.move_on_after(CLOSE_S, shield=True):
+                    await stream.aclose()
+
+    async def _handshake(
+        self, stream: Stream, core: ConnectionCore[Callback], address: Address, exchange: Exchange | None
+    ) -> None:
+        await stream.send(core.outgoing() or b"")
+        while core.welcome is None:
+            data = await stream.receive(RECEIVE_BYTES_MAX)
+            try:
+                events = core.feed(data)
+            except BadRequest as error:
+                raise BadRequest(
+                    f"The server at {address[0]}:{address[1]} does not speak Plait's protocol. Use the "
+                    "native address of `plait serve`."
+                ) from error
+            for event in events:
+                if isinstance(event, ConnectionEnded):
+                    raise event.error
+                if isinstance(event, Ok) and exchange is not None and (reply := await exchange.step(event.fields)):
+                    core.authenticate(reply)
+                    await stream.send(core.outgoing() or b"")
+        if exchange is not None:
+            exchange.finish()
+        self._check_welcome(core.welcome)  # before listeners see the connection
+
+    def _check_welcome(self, welcome: Welcome) -> None:
+        """Let subclasses reject a broker after the handshake by raising PlaitError."""
+
+    async def _serve(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
+        transport = self._transport = transport_for(stream)
+        try:
+            self._on_connect(core)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._watch, core, tasks.cancel_scope, name="plait client watch")
+                tasks.start_soon(self._send_heartbeats, name="plait client heartbeat")
+                tasks.start_soon(self._drain, core, tasks.cancel_scope, name="plait client move")
+                try:
+                    await transport.run(partial(self._on_data, core), partial(self._outgoing, core))
+                except ENDED as error:
+                    self._record_error(error)
+                tasks.cancel_scope.cancel()
+        except anyio.get_cancelled_exc_class():
+            await self._leave_groups(transport, core)
+            raise
+        finally:
+            self._on_disconnect(core)
+
+    async def _leave_groups(self, transport: Transport, core: ConnectionCore[Callback]) -> None:
+        """Leave consumer groups on cancellation, so that they rebalance without waiting for a session timeout."""
+        for membership in list(self.memberships):
+            membership.abandon()
+        data = core.outgoing()
+        if data is not None:
+            with anyio.move_on_after(FINAL_WRITE_S, shield=True), suppress(*ENDED):
+                await transport.send(data)
+
+    def _on_data(self, core: ConnectionCore[Callback], data: bytes) -> None:
+        self._last_received_s = self.loop.time()
+        for event in core.feed(data):
+            if isinstance(event, ResponseReceived):
+                self._check_redirect(event.result)
+                event.token(event.result)
+            elif isinstance(event, Deliver):
+                if (receiver := self.receivers.get(event.tag)) is not None:
+                    receiver.on_deliver(event)
+            elif isinstance(event, ConsumerGone):
+                error = event.error()
+                self._check_redirect(error)
+                if (receiver := self.receivers.get(event.tag)) is not None:
+                    receiver.on_gone(error)
+            elif isinstance(event, ConnectionEnded):
+                raise event.error
+        if self._response_received is not None:
+            self._response_received.set()
+
+    def _outgoing(self, core: ConnectionCore[Callback]) -> bytes | None:
+        while self._cleanups:
+            self._cleanups.popleft()()
+        while self._collectors:
+            collectors, self._collectors = self._collectors, {}
+            for collect in collectors:
+                collect()
+        return core.outgoing()
+
+    def _check_redirect(self, reply: Reply) -> None:
+        """Start draining the connection if a response redirects to another broker."""
+        if isinstance(reply, Ok):
+            self._failover.on_success()
+        elif (
+            isinstance(reply, NotLeader)
+            and self.ready
+            and self._failover.on_not_leader(reply, anyio.current_time())
+        ):
+            self._record_error(reply)
+            self._draining.set()
+
+    async def _drain(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
+        """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
+        await self._draining.wait()
+        with anyio.move_on_after(DRAIN_S):
+            while core.pending_short:
+                self._response_received = new_event()
+                await self._response_received.wait()
+        scope.cancel()
+
+    async def _watch(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
+        quiet_s, dead_s = (FAILOVER_QUIET_S, FAILOVER_DEAD_S) if self.can_fail_over else (QUIET_S, DEAD_S)
+        while True:
+            received_s = self._last_received_s
+            await anyio.sleep(max(0.0, received_s + quiet_s - anyio.current_time()))
+            if self._last_received_s == received_s:  # do not check the clock: a sleep may end slightly early
+                self.post(Ping(0), ignore_reply)
+                await anyio.sleep(dead_s - quiet_s)
+                if self._last_received_s == received_s:
+                    self._record_error(TimedOut(f"the broker has been silent for {dead_s:g} s"))
+                    scope.cancel()
+                    return
+
+    async def _send_heartbeats(self) -> None:
+        """Ping the broker regularly, so that it does not time out a client that only receives."""
+        timeout_ms = self.welcome.limits.get("heartbeat_timeout_ms") if self.welcome is not None else None
+        while isinstance(timeout_ms, int) and timeout_ms > 0:
+            await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
+            self.post(Ping(0), ignore_reply)
+
+    def _on_connect(self, core: ConnectionCore[Callback]) -> None:
+        assert core.welcome is not None, "connected without a WELCOME"
+        self._core = core
+        self._draining = new_event()
+        self._failover.on_connect(core.welcome.node_id, anyio.current_time())
+        self.welcome = core.welcome
+        self.incarnation += 1
+        self._last_received_s = anyio.current_time()
+        self._last_error = None
+        up, self._up = self._up, Future()
+        up.resolve(None)
+        for listener in list(self.listeners):
+            listener.on_connect()
+
+    def _on_disconnect(self, core: ConnectionCore[Callback]) -> None:
+        self._core = self._transport = self._response_received = None
+        self._down_since_s = anyio.current_time()
+        lost = OutcomeUnknown(
+            "The connection was lost before the response arrived: the request may or may not have been "
+            "carried out."
+        )
+        unsent = self._unsent = deque()
+        for callback in core.lost():
+            callback(lost)
+        for listener in list(self.listeners):
+            listener.on_disconnect()
+        collectors, self._collectors = self._collectors, {}
+        for collect in collectors:
+            collect()
+        while unsent:
+            unsent.popleft()(Unavailable("The connection was lost before the request was sent; nothing was done."))
+        self._unsent = None
+        if math.isfinite(self.deadline_s):
+            self.timers.call_later(self.deadline_s, self._wake_waiters)
+
+    def _wake_waiters(self) -> None:
+        """Wake waiting consumers and producers if still disconnected, so that they see `outage_error`."""
+        if not self.up:
+            for listener in list(self.listeners):
+                listener.on_disconnect()
+
+    def _record_error(self, error: Exception) -> None:
+        """Record the cause of a disconnect, preferring the broker's error to the EOF that follows it."""
+        if isinstance(error, TimeoutError):
+            error = TimedOut("the connection attempt timed out")
+        elif isinstance(error, anyio.EndOfStream | anyio.BrokenResourceError):
+            error = self._last_error or Unavailable("the connection was closed by the other side")
+        self._last_error = error
+
+
+def _spawn_unset(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    raise AssertionError("Connection.spawn is not set")
+
+
+def closed_error() -> Closed:
+    return Closed("The client is closed; nothing was done. Use it before `close` or the end of its block.")
+
+
+def _complete(future: Future[Ok], reply: Reply) -> None:
+    if isinstance(reply, Ok):
+        future.resolve(reply)
+    else:
+        future.reject(reply)
+
+
+def _timeout_error(waited_s: float, read_only: bool) -> PlaitError:
+    if read_only:
+        return TimedOut(f"No response within {waited_s:g} s. Retry, or increase `deadline_s`.")
+    return OutcomeUnknown(f"No response within {waited_s:g} s: the request may or may not have been carried out.")
+
+
+def ignore_reply(reply: Reply) -> None:
+    """Discard a response."""
+
+
+_LASTING_LIMITS = frozenset(
+    {
+        "topics",
+        "partitions",
+        "subscriptions",
+        "exchanges",
+        "bindings",
+        "virtual_hosts",
+        "users",
+        "access_keys",
+        "permissions",
+    }
+)
+
+
+def _is_lasting_limit(error: PlaitError) -> bool:
+    """Return whether a limit holds until a resource is deleted, so that a retry cannot succeed."""
+    return isinstance(error, LimitReached) and error.reason in _LASTING_LIMITS

@@ -1,0 +1,121 @@
+"""Failover policy: chooses the next broker and the delay before connecting. Does no I/O.
+
+- If the connection fails, try the next address.
+- On NotLeader with a known leader address, connect to the leader.
+- On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address.
+
+Leader hints can be stale, so rapid redirects back off. Otherwise two brokers that point at each other would keep
+the client in a busy loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+
+from plait.client.network.address import parse_addresses
+from plait.client.runtime.backoff import Backoff
+from plait.wire.errors import BadRequest, NotLeader, TlsFailed
+
+NO_LEADER_S = 1.0
+"""How long a broker may report no leader before the client tries another."""
+STABLE_S = 2.0
+"""A connection that lasts this long resets the redirect backoff."""
+REDIRECT_WAIT_MAX_S = 0.25
+"""Maximum delay before following a redirect."""
+
+Address = tuple[str, int]
+
+
+class Failover:
+    """One client's failover state. Times are seconds on the caller's clock."""
+
+    def __init__(self, addresses: Sequence[Address], random: Random) -> None:
+        self.addresses = list(addresses)
+        self._index = -1
+        self._target: Address | None = None
+        self._current: Address = self.addresses[0]
+        self._node_addresses: dict[int, Address] = {}
+        self._failures = Backoff(random)
+        self._redirects = Backoff(random)
+        self._wait_s = 0.0
+        self._failed: dict[Address, TlsFailed | None] = {}  # since the last connection
+        self._up_since_s: float | None = None
+        self._leaderless_since_s: float | None = None
+
+    @property
+    def has_alternative(self) -> bool:
+        """Whether more than one broker address is configured."""
+        return len(self.addresses) > 1
+
+    def next(self) -> tuple[Address, float]:
+        """Return the next address and the seconds to wait before connecting."""
+        wait_s, self._wait_s = self._wait_s, 0.0
+        target, self._target = self._target, None
+        if target is None:
+            self._index = (self._index + 1) % len(self.addresses)
+            target = self.addresses[self._index]
+        elif target in self.addresses:
+            self._index = self.addresses.index(target)
+        self._current = target
+        self._up_since_s = self._leaderless_since_s = None
+        return target, wait_s
+
+    def on_connect(self, node_id: int, now_s: float) -> None:
+        self._node_addresses[node_id] = self._current
+        self._up_since_s = now_s
+        self._failures.reset()
+        self._failed.clear()
+
+    def on_failed_attempt(self, error: Exception) -> TlsFailed | None:
+        """Return the TLS failure that ends reconnection, so that one node's certificate does not.
+
+        Every address must have failed: with TlsFailed, or before the first connection in any way.
+        """
+        self._failed[self._current] = error if isinstance(error, TlsFailed) else None
+        if any(address not in self._failed for address in self.addresses):
+            return None
+        errors = [self._failed[address] for address in self.addresses]
+        return None if self._node_addresses and None in errors else next(filter(None, errors), None)
+
+    def on_disconnect(self, now_s: float) -> None:
+        """Record a disconnect or failed attempt, and compute the next delay."""
+        stable = self._up_since_s is not None and now_s - self._up_since_s >= STABLE_S
+        if stable:
+            self._redirects.reset()
+        if self._target is not None:
+            self._wait_s = 0.0 if stable else min(self._redirects.next_s(), REDIRECT_WAIT_MAX_S)
+        elif self._up_since_s is None or not self.has_alternative:
+            self._wait_s = self._failures.next_s()
+
+    def on_not_leader(self, error: NotLeader, now_s: float) -> bool:
+        """Handle NotLeader, and return whether to switch brokers now."""
+        target = self._leader_of(error)
+        if target == self._current:
+            return False  # this broker is about to become leader
+        searched = bool(error.searched_ms)  # the broker has already waited for a leader
+        if target is None and not error.leader and not searched:
+            if self._leaderless_since_s is None:
+                self._leaderless_since_s = now_s
+            if now_s - self._leaderless_since_s < NO_LEADER_S:
+                return False
+        if target is None:
+            if not self.has_alternative:
+                return False
+            target = self.addresses[(self._index + 1) % len(self.addresses)]
+        self._target = target
+        return True
+
+    def on_success(self) -> None:
+        """Reset the no-leader timer after a successful response."""
+        self._leaderless_since_s = None
+
+    def _leader_of(self, error: NotLeader) -> Address | None:
+        """Return the leader's address from the error or an earlier connection, if known."""
+        text, node_id = error.address, error.leader
+        if isinstance(text, str) and text:
+            try:
+                return parse_addresses(text)[0]
+            except BadRequest:
+                return None
+        return self._node_addresses.get(node_id) if isinstance(node_id, int) else None

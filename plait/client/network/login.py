@@ -1,0 +1,127 @@
+"""The client's credentials, and its side of SCRAM-SHA-256."""
+
+from __future__ import annotations
+
+import hmac
+import os
+from base64 import b64encode
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Any
+
+import anyio
+
+from plait.client.network.address import Credentials
+from plait.password_file import read_password_file
+from plait.wire.errors import AuthenticationFailed, BadRequest
+from plait.wire.passwords import ITERATIONS_MAX, MECHANISM, Keys, derive_keys, normalize
+
+USER_BYTES_MAX = 255
+
+
+def find_login(user: str | None, password: str | None, in_url: Credentials | None) -> Login | None:
+    """Take credentials from the arguments, else the URL, else the environment. Raises BadRequest."""
+    if not isinstance(user, str | None) or not isinstance(password, str | None):
+        raise BadRequest("`user` and `password` must be strings.")
+    if user == "" and not password:
+        return None
+    if in_url is not None and user in (None, in_url.user):
+        user, password = in_url.user, in_url.password if password is None else password
+    user = os.environ.get("PLAIT_USER", "") if user is None else user
+    password = _password_from_environment() if password is None else password
+    if user and password:
+        return Login(user, password)
+    if user:
+        raise BadRequest(
+            f"User {user!r} has no password: pass `password`, or set PLAIT_PASSWORD or PLAIT_PASSWORD_FILE."
+        )
+    if password:
+        raise BadRequest("A password was given without a user: pass `user`, or set PLAIT_USER.")
+    return None
+
+
+def _password_from_environment() -> str:
+    password, path = os.environ.get("PLAIT_PASSWORD", ""), os.environ.get("PLAIT_PASSWORD_FILE", "")
+    if password and path:
+        raise BadRequest("PLAIT_PASSWORD and PLAIT_PASSWORD_FILE are both set: remove one.")
+    return read_password_file(path) if path else password
+
+
+class Login:
+    """The credentials shared by a client's connections. The derived keys are kept for reconnects."""
+
+    def __init__(self, user: str, password: str) -> None:
+        self.user = user
+        self.password = password
+        self._imported = False
+        self._cached: tuple[tuple[str, bytes, int], Keys] | None = None
+
+    async def begin(self) -> Exchange:
+        """Raises AuthenticationFailed if the user name is invalid."""
+        if not self._imported:
+            await anyio.to_thread.run_sync(import_module, "scramp")
+            self._imported = True
+        if len(self.user.encode(errors="replace")) > USER_BYTES_MAX or not normalize(self.user):
+            raise AuthenticationFailed(f"{self.user!a:.300} is not a valid user name.")
+        return Exchange(self)
+
+    async def keys(self, salt: bytes, iterations: int) -> Keys:
+        inputs = self.password, salt, iterations
+        if self._cached is not None and self._cached[0] == inputs:
+            return self._cached[1]
+        try:
+            keys = await anyio.to_thread.run_sync(derive_keys, *inputs)
+        except BadRequest as error:
+            raise AuthenticationFailed(error.message) from None
+        self._cached = inputs, keys
+        return keys
+
+
+class Exchange:
+    """One login attempt. scramp cannot reuse derived keys, so the proofs of RFC 5802 are computed here."""
+
+    def __init__(self, login: Login) -> None:
+        from scramp import ScramClient  # type: ignore[import-untyped]  # no stubs
+
+        self._login = login
+        self._scram = ScramClient([MECHANISM], login.user, "")
+        self.client_first: str = self._scram.get_client_first()
+        self._server_final = b""
+        self._verified = False
+
+    async def step(self, fields: Sequence[Any]) -> str:
+        """Process a message from the broker, and return the reply or "". Raises AuthenticationFailed."""
+        if len(fields) != 1 or not isinstance(fields[0], str):
+            raise _untrusted()
+        if not self._server_final:
+            return await self._answer(fields[0])
+        self._verified = hmac.compare_digest(fields[0].encode(), self._server_final)
+        self.finish()
+        return ""
+
+    def finish(self) -> None:
+        """Raise AuthenticationFailed if the broker sent a challenge but has not proved that it knows the user."""
+        if self._server_final and not self._verified:
+            raise _untrusted()
+
+    async def _answer(self, server_first: str) -> str:
+        from scramp import ScramException
+
+        scram = self._scram
+        try:
+            scram.set_server_first(server_first)
+        except ScramException:
+            raise _untrusted() from None
+        if int(scram.iterations) > ITERATIONS_MAX:
+            raise _untrusted()
+        keys = await self._login.keys(bytes(scram.salt), int(scram.iterations))
+        without_proof = f"c=biws,r={scram.nonce}"  # "biws" encodes the header "n,,": no channel binding
+        signed = f"{scram.client_first_bare},{server_first},{without_proof}".encode()
+        signature = hmac.digest(keys.stored, signed, "sha256")
+        proof = bytes(one ^ other for one, other in zip(keys.client, signature, strict=True))
+        self._server_final = b"v=" + b64encode(hmac.digest(keys.server, signed, "sha256"))
+        return f"{without_proof},p={b64encode(proof).decode()}"
+
+
+def _untrusted() -> AuthenticationFailed:
+    return AuthenticationFailed("The server did not prove that it knows this user's password. Check the address.")

@@ -1,0 +1,58 @@
+"""Detects that a topic was recreated, or that a topic or queue has more partitions."""
+
+from __future__ import annotations
+
+from plait.client.network.connection import Connection
+from plait.wire.errors import NotFound
+from plait.wire.kinds import FEATURE_ID
+from plait.wire.pinning import FEATURE_PINNED, PinnedName
+from plait.wire.requests import Describe, Locate
+from plait.wire.responses import Described, Located
+
+
+class PinnedTopic:
+    """A topic's name and, after the first `refresh`, its cluster and topic ids."""
+
+    def __init__(self, connection: Connection, name: str) -> None:
+        self.name = name
+        self._connection = connection
+        self._pinned: PinnedName | None = None
+
+    @property
+    def wire_name(self) -> str:
+        """The topic name for a request, with its ids if the connected broker accepts them. Do not cache it."""
+        welcome, pinned = self._connection.welcome, self._pinned
+        if pinned is None or welcome is None:
+            return self.name
+        # An older broker finds no topic under a pinned name, which is correct if it belongs to another cluster.
+        send_pinned = welcome.has(FEATURE_PINNED) or welcome.cluster_id != pinned.cluster_id
+        return pinned.encode() if send_pinned else self.name
+
+    async def refresh(self) -> int:
+        """Fetch the partition count. Raises NotFound if the original topic was deleted or recreated."""
+        cluster_id = ""
+
+        def describe() -> Describe:
+            nonlocal cluster_id
+            cluster_id = self._connection.cluster_id
+            return Describe(0, self.name, self._connection.supports(FEATURE_ID))
+
+        found = (await self._connection.request(describe, Described)).description
+        current = PinnedName(self.name, cluster_id, found["id"])
+        if self._pinned is not None and self._pinned != current:
+            raise self._pinned.gone(cluster_id)
+        self._pinned = current
+        return int(found["partitions"])
+
+
+async def current_partition_count(connection: Connection, name: str, known: int) -> int:
+    """Return the current partition count, which is at least `known`. Raises PlaitError.
+
+    Probes for the next partition first, which is much cheaper for the broker than DESCRIBE.
+    """
+    try:
+        await connection.request(lambda: Locate(0, name, known, "end"), Located)
+    except NotFound:
+        return known
+    found = await connection.request(lambda: Describe(0, name), Described)
+    return max(known, int(found.description["partitions"]))

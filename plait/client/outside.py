@@ -1,3 +1,0 @@
-"""Compatibility alias of `plait.client.environment`."""
-
-from plait.client.environment import *  # noqa: F403

@@ -1,0 +1,1 @@
+"""Publishing to topics, queues and exchanges: batching, ordering and idempotent retries."""

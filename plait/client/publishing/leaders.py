@@ -1,0 +1,116 @@
+"""Direct connections to partition leaders, which save a forwarding hop when publishing.
+
+The response to a forwarded publish names the leader. The client connects to it in the background, and uses the
+main connection whenever the direct one is unavailable.
+"""
+
+from __future__ import annotations
+
+import math
+
+import anyio
+
+from plait.client.network.address import parse_addresses
+from plait.client.network.connection import Connection, Reply
+from plait.client.network.failover import Address
+from plait.wire.errors import BadRequest, Unavailable
+from plait.wire.responses import Welcome
+
+LEADER_CONNECTIONS_MAX = 64
+"""Maximum direct connections per client. Publishes to further leaders are forwarded."""
+LEADER_AFTER_FORWARDS = 8
+"""The number of publishes forwarded to a node before the client connects to it directly."""
+LEADER_RETRY_S = 10.0
+"""Delay before retrying a failed direct connection."""
+
+
+class LeaderConnection(Connection):
+    """A direct connection to one node. It never reconnects; the pool replaces it."""
+
+    def __init__(self, main: Connection, node_id: int, address: Address) -> None:
+        super().__init__([address], main.name, main.namespace, math.inf, main.environment, main.login)
+        self.node_id = node_id
+        self._main = main
+        self._address = address
+
+    @property
+    def can_fail_over(self) -> bool:
+        """Always true, because the main connection is a fallback."""
+        return True
+
+    async def run(self) -> None:
+        """Connect once and serve the connection until it ends."""
+        try:
+            await self._attempt(self._address)
+        except UnicodeError as error:  # the node advertised an invalid host name
+            self._record_error(error)
+        finally:
+            self.closed = True
+
+    def _check_welcome(self, welcome: Welcome) -> None:
+        """Raise Unavailable if the advertised address leads to a different node or cluster."""
+        own = self._main.welcome
+        if own is None or own.cluster_id != welcome.cluster_id or welcome.node_id != self.node_id:
+            raise Unavailable("another broker answers at the leader's address; nothing was done")
+
+    def _check_redirect(self, reply: Reply) -> None:
+        """Ignore redirects, because the accumulator handles NotLeader."""
+
+
+class _Leader:
+    """The direct connection to one node, and its retry state."""
+
+    __slots__ = ("connection", "forwards", "not_before_s")
+
+    def __init__(self) -> None:
+        self.forwards = 0
+        self.connection: LeaderConnection | None = None
+        self.not_before_s = -math.inf
+
+
+class LeaderPool:
+    """One client's pool of direct leader connections."""
+
+    def __init__(self, main: Connection) -> None:
+        self._main = main
+        self._leaders: dict[int, _Leader] = {}
+
+    def connection_to(self, node_id: int, address: str) -> Connection | None:
+        """Count a publish forwarded to `node_id`, and return a direct connection to it if one is ready."""
+        own = self._main.welcome
+        if own is not None and own.node_id == node_id:
+            return self._main
+        leader = self._leaders.get(node_id)
+        if leader is None:
+            if len(self._leaders) >= LEADER_CONNECTIONS_MAX:
+                return None
+            leader = self._leaders[node_id] = _Leader()
+        leader.forwards += 1
+        if self._main.loop.time() < leader.not_before_s:
+            return None
+        if leader.connection is None and leader.forwards >= LEADER_AFTER_FORWARDS:
+            self._connect(leader, node_id, address)
+        connection = leader.connection
+        return connection if connection is not None and connection.ready else None
+
+    def on_not_leader(self, connection: Connection) -> None:
+        """Avoid a direct connection for LEADER_RETRY_S after it returned NotLeader."""
+        if isinstance(connection, LeaderConnection) and (leader := self._leaders.get(connection.node_id)):
+            leader.not_before_s = anyio.current_time() + LEADER_RETRY_S
+
+    def _connect(self, leader: _Leader, node_id: int, address: str) -> None:
+        try:
+            target = parse_addresses(address)[0]
+        except BadRequest:
+            leader.not_before_s = math.inf
+            return
+        connection = leader.connection = LeaderConnection(self._main, node_id, target)
+
+        async def run() -> None:
+            try:
+                await connection.run()
+            finally:
+                leader.connection = None
+                leader.not_before_s = anyio.current_time() + LEADER_RETRY_S
+
+        self._main.spawn(run)

@@ -1,0 +1,1 @@
+"""Queues: consumers, pull receive, browsing, request/reply, purge and redrive."""

@@ -1,0 +1,170 @@
+"""Queue administration requests: delete, purge, redrive and claim."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Literal
+
+from plait.client.destination import Description
+from plait.client.network.connection import Connection
+from plait.wire.errors import NotFound, SettingInvalid, Unavailable
+from plait.wire.kinds import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
+from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
+from plait.wire.requests import Delete, Describe, ListNames
+from plait.wire.responses import Described, Empty, Listed
+
+CLAIM_RECORDS = 100
+"""Default maximum number of messages that one `Consumer.claim` takes over."""
+REDRIVE_POLL_S = 0.1
+"""Polling interval while waiting for a redrive."""
+
+
+@dataclass(frozen=True, slots=True)
+class RedriveStatus:
+    """The progress of a redrive, which moves messages out of a dead-letter queue for reprocessing."""
+
+    state: Literal["running", "done", "stopped", "none"]
+    """The state is "none" if the queue has never been redriven."""
+    moved: int
+    """The number of messages stored in their target queues."""
+    waiting: Mapping[str, int]
+    """Counts of messages selected but not yet moved, by target queue."""
+    stayed: Mapping[str, int]
+    """Counts of messages left behind for lack of a target, by reason."""
+    problem: str
+    """Why the redrive is blocked, or "" if it is not."""
+
+
+Redriven = RedriveStatus  # compatibility alias
+
+
+async def delete(connection: Connection, name: str) -> None:
+    """Delete a topic or queue by id, so that a retry cannot delete a newer one with the same name."""
+    if not connection.supports(FEATURE_ID):  # an older broker deletes by name, so a retry is unsafe
+        await connection.request(lambda: Delete(0, name), Empty, idempotent=False)
+        return
+    found = await connection.request(lambda: Describe(0, name, connection.supports(FEATURE_ID)), Described)
+    with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
+        await connection.request(lambda: Delete(0, name, _topic_id(connection, found.description)), Empty)
+
+
+async def list_descriptions(connection: Connection, kind: str) -> list[dict[str, Any]]:
+    """List the topics or queues page by page, because a long list does not fit in one frame."""
+    found: dict[str, dict[str, Any]] = {}
+    after_id = 0
+
+    def build_request() -> ListNames:
+        nonlocal after_id
+        if not connection.supports(FEATURE_PAGES):  # an older broker sends all at once
+            after_id = -1
+        return ListNames(0, kind, after_id)
+
+    while True:
+        items = (await connection.request(build_request, Listed)).items
+        if after_id < 0:
+            return items
+        if not items:
+            return list(found.values())
+        found |= {item["name"]: item for item in items}  # a name that was recreated meanwhile comes twice
+        after_id = items[-1]["id"]
+
+
+def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
+    """Return the id from the DESCRIBE result `found`. Raises Unavailable if the broker cannot check ids."""
+    if not connection.supports(FEATURE_ID):
+        raise Unavailable(
+            "The client reconnected to a broker of an older version, which cannot detect whether "
+            f"{found['name']!r} was recreated; nothing was done. Try again."
+        )
+    return int(found["id"])
+
+
+async def begin_redrive(
+    connection: Connection,
+    queue: str,
+    to: str | None,
+    from_: str | None,
+    limit: int | None,
+    subscription: str | None = None,
+) -> RedriveStatus:
+    """Start moving messages out of a dead-letter queue. A random token makes retries idempotent."""
+    if limit is not None and limit < 1:
+        raise SettingInvalid(f"limit must be at least 1, got {limit}.")
+    token = f"{connection.environment.random.getrandbits(128):032x}"
+    arguments = queue, token, to or "", from_ or "", limit or 0, subscription or ""
+    return _combine_statuses((await connection.request(lambda: Redrive(0, *arguments), Listed)).items)
+
+
+async def redrive_status(connection: Connection, queue: str, stop: bool) -> RedriveStatus:
+    """Return the progress of the latest redrive, stopping it first if `stop` is true."""
+    return _combine_statuses((await connection.request(lambda: Redrives(0, queue, stop), Listed)).items)
+
+
+def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
+    waiting: Counter[str] = Counter()
+    stayed: Counter[str] = Counter()
+    for each in partitions:
+        waiting.update(each["waiting"])
+        stayed.update(each["stayed"])
+    states = [each["state"] for each in partitions]
+    state = next((candidate for candidate in ("running", "stopped", "done") if candidate in states), "none")
+    problem = next((each["problem"] for each in partitions if each["problem"]), "")
+    moved = sum(each["moved"] for each in partitions)
+    return RedriveStatus(state, moved, dict(waiting), dict(stayed), problem)  # type: ignore[arg-type]  # a valid literal
+
+
+async def purge(connection: Connection, queue: Description, leased: bool) -> int:
+    """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count."""
+    before = [(each["partition"], each["end"]) for each in queue.details["partitions_detail"]]
+    supports_ids = connection.supports(FEATURE_ID)
+
+    def build_request() -> Purge:
+        return Purge(0, queue.name, before, leased, _topic_id(connection, queue.details) if supports_ids else 0)
+
+    response = await connection.request(build_request, Described, idempotent=supports_ids)
+    return int(response.description["records"])
+
+
+async def claim(
+    connection: Connection,
+    tag: int,
+    partitions: int,
+    positions: Sequence[tuple[int, int]] | None,
+    idle_s: float,
+    limit: int,
+    counts: bool,
+) -> list[tuple[int, int]]:
+    """Take over up to `limit` messages leased to other consumers, and return their (partition, offset) pairs."""
+    claimed: list[tuple[int, int]] = []
+    for partition, ranges in _claim_chunks(partitions, positions):
+        while len(claimed) < limit:
+            left = limit - len(claimed)
+            request = partial(Claim, 0, tag, partition, ranges, round(idle_s * 1_000), left, counts)
+            response = await connection.request(request, Described)
+            found = [
+                (partition, offset)
+                for first, last in response.description["ranges"]
+                for offset in range(first, last + 1)
+            ]
+            claimed += found
+            if not found or ranges:
+                break
+    return claimed
+
+
+def _claim_chunks(
+    partitions: int, positions: Sequence[tuple[int, int]] | None
+) -> list[tuple[int, list[tuple[int, int]]]]:
+    """Split offsets into one (partition, ranges) pair per request. An empty range list matches any message."""
+    if positions is None:
+        return [(partition, []) for partition in range(partitions)]
+    chunks: list[tuple[int, list[tuple[int, int]]]] = []
+    for partition, offset in sorted(positions):
+        if not chunks or chunks[-1][0] != partition or len(chunks[-1][1]) == CLAIM_RANGES_MAX:
+            chunks.append((partition, []))
+        chunks[-1][1].append((offset, offset))
+    return chunks

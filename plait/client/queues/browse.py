@@ -1,0 +1,296 @@
+"""Read-only inspection of queues and shared subscriptions: `peek`, `pending` and `trace`.
+
+The broker scans a bounded number of messages per request, so even an empty page may have a continuation cursor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from typing import Any, Generic, Literal, TypeVar
+
+from plait.client.messages.types import Received
+from plait.client.messages.values import Text, encode_text
+from plait.client.network.connection import Connection
+from plait.client.network.metadata import current_partition_count
+from plait.client.runtime.durations import Duration, seconds
+from plait.wire.batch import Record
+from plait.wire.browse import Peek, Pending
+from plait.wire.browse import Trace as TraceRequest
+from plait.wire.declaration import Request
+from plait.wire.delivery import PRIORITY_MAX
+from plait.wire.errors import BadRequest
+from plait.wire.fields import I63_MAX
+from plait.wire.responses import Described
+
+T = TypeVar("T")
+PAGE_ITEMS = 100
+"""Default page size."""
+
+State = Literal["ready", "waiting", "leased", "delayed", "held", "dead-letter"]
+"""The state of a queued message: deliverable now (ready), blocked by an earlier message of its group (waiting),
+with a consumer (leased), not yet due (delayed), locked by a transaction (held), or being moved to the dead-letter
+queue (dead-letter).
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Page(Generic[T]):
+    """An iterable page of results. A short or empty page is not necessarily the last; check `after`."""
+
+    items: Sequence[T]
+    after: str | None
+    """The cursor to pass as `after=` for the next page, or None on the last page."""
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self.items)
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+
+class PeekedMessage(Received):
+    """A message and its delivery state at the time of `peek`. Times are Unix milliseconds."""
+
+    __slots__ = (
+        "attempts",
+        "consumer",
+        "deliveries",
+        "expires_at_ms",
+        "first_delivery_ms",
+        "lease_id",
+        "leased_ms",
+        "state",
+        "until_ms",
+    )
+
+    def __init__(self, result: dict[str, Any], partition: int, namespace: str = "") -> None:
+        record = Record(
+            result["offset"], result["timestamp_ms"], result["key"], result["value"], result["headers"]
+        )
+        super().__init__(record, partition, namespace)
+        self.state: State = result["state"]
+        self.deliveries: int = result["deliveries"]
+        """The delivery count. Peeking does not increase it."""
+        self.attempts: int = result.get("attempts", self.deliveries)
+        """The deliveries that count toward `max_deliveries`, including a current one."""
+        self.first_delivery_ms: int | None = result.get("first_delivery_ms")
+        self.consumer: str = result.get("consumer", "")
+        """The consumer that holds the lease, or "" if the message is not leased."""
+        self.lease_id: int | None = result.get("lease_id")
+        self.leased_ms: int | None = result.get("leased_ms")
+        """When the current lease started."""
+        self.until_ms: int | None = result.get("until_ms")
+        """When the lease expires, or when a delayed message becomes available."""
+        self.expires_at_ms: int | None = result.get("expires_at_ms")
+
+
+@dataclass(frozen=True, slots=True)
+class PendingRange:
+    """A range of unacknowledged messages leased to one consumer: offsets `first` to `last`, inclusive."""
+
+    partition: int
+    first: int
+    last: int
+    consumer: str
+    lease_id: int
+    deliveries: int
+    """The delivery count, including the current delivery."""
+    idle_ms: int
+    """How long the consumer has held the messages."""
+    first_delivery_ms: int
+    """Time of the first delivery, in Unix milliseconds."""
+    deadline_ms: int | None = None
+    """When the lease expires, in Unix milliseconds, or None if it lasts until the consumer disconnects."""
+
+    @property
+    def count(self) -> int:
+        """The number of messages in the range."""
+        return self.last - self.first + 1
+
+
+@dataclass(frozen=True, slots=True)
+class TraceEvent:
+    """One event in a message's delivery history."""
+
+    at_ms: int
+    """Time of the event, in Unix milliseconds."""
+    what: str
+    """The event type. Leases: leased, acked, returned, lease-ended, consumer-gone, claimed. Dead-lettering and
+    redrive: given-up, taken-back, stayed, moved, redriven. Others: dropped, duplicate, sought.
+    """
+    consumer: str = ""
+    """The consumer that held the message."""
+    deliveries: int = 0
+    """The delivery count at the time of the event."""
+    until_ms: int | None = None
+    """When the lease expires, or when a message requeued with a delay becomes available."""
+    why: str = ""
+    """Why the message was dead-lettered or dropped: overflow, expired, max-deliveries or rejected."""
+    queue: str = ""
+    """The dead-letter queue that the message was moved to."""
+
+
+@dataclass(frozen=True, slots=True)
+class Trace:
+    """A message's current state and retained delivery history. Times are Unix milliseconds."""
+
+    partition: int
+    offset: int
+    state: str
+    """A `PeekedMessage.state`, a final outcome (acked, moved, dropped, duplicate, expired), or "gone" if the
+    outcome is no longer known.
+    """
+    published_ms: int | None
+    """When the message was stored, or None if no longer known."""
+    events: Sequence[TraceEvent]
+    """The retained events, oldest first."""
+    known_since_ms: int
+    """The broker keeps a bounded history, so events before this time may be missing from `events`."""
+    acks_since_ms: int
+    """Acks before this time may be missing from `events`. The broker discards them sooner than other events."""
+
+
+Held = PendingRange  # compatibility alias
+Peeked = PeekedMessage  # compatibility alias
+
+
+class Browsable:
+    """Read-only inspection methods of queues and shared subscriptions."""
+
+    name: str
+    partitions: int
+    _connection: Connection
+    _subscription = ""
+    """The shared subscription's name, or "" for a queue."""
+
+    async def peek(
+        self,
+        limit: int = PAGE_ITEMS,
+        *,
+        order: Literal["offset", "delivery"] = "offset",
+        state: State | None = None,
+        header: str | tuple[str, Text] | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        from_offset: int = 0,
+        partition: int | None = None,
+        after: str | None = None,
+    ) -> Page[PeekedMessage]:
+        """Return a page of up to `limit` messages without leasing or changing them.
+
+        - `order`: "offset" lists all messages in publish order; "delivery" lists ready messages in delivery order.
+        - `state`, `header`: filter by state, and by a header name or (name, value) pair.
+        - `since`, `until`: filter by message timestamp; `until` is exclusive.
+        - `from_offset`: the offset to start at in each partition.
+        - `partition`: scan only this partition instead of each in turn.
+        - `after`: the previous page's cursor. Keep the other arguments unchanged.
+
+        Raises NotFound or BadRequest.
+        """
+        if order == "delivery" and (from_offset or state not in (None, "ready")):
+            raise BadRequest(
+                "Delivery order lists only ready messages, starting with the next one. Omit "
+                "`from_offset` and `state`."
+            )
+        name, value = (header, None) if isinstance(header, str) else header or ("", None)
+
+        def build_request(number: int, priority: int, offset: int, remaining: int) -> Request:
+            return Peek(
+                *(0, self.name, number, self._subscription, order, priority, offset, remaining, state or "", name),
+                None if value is None else encode_text(value, "a header value"),
+                0 if since is None else _ms(since),
+                I63_MAX if until is None else _ms(until),
+            )
+
+        def read(result: dict[str, Any], number: int) -> list[PeekedMessage]:
+            return [PeekedMessage(each, number, self._connection.namespace) for each in result["messages"]]
+
+        return await self._page(build_request, read, limit, from_offset, partition, after)
+
+    async def pending(
+        self,
+        limit: int = PAGE_ITEMS,
+        *,
+        consumer: str | None = None,
+        idle_s: Duration = 0,
+        partition: int | None = None,
+        after: str | None = None,
+    ) -> Page[PendingRange]:
+        """Return a page of delivered but unacknowledged messages and their consumers, in offset order.
+
+        `consumer` filters by consumer id, and `idle_s` by the minimum seconds held. `limit` counts ranges of
+        messages leased together. `partition` and `after` work as in `peek`.
+
+        Raises NotFound or BadRequest.
+        """
+        idle_ms = round(seconds(idle_s) * 1_000)
+
+        def build_request(number: int, _: int, offset: int, remaining: int) -> Request:
+            return Pending(0, self.name, number, self._subscription, offset, remaining, consumer or "", idle_ms)
+
+        def read(result: dict[str, Any], number: int) -> list[PendingRange]:
+            return [PendingRange(partition=number, **each) for each in result["ranges"]]
+
+        return await self._page(build_request, read, limit, 0, partition, after)
+
+    async def trace(self, partition: int, offset: int) -> Trace:
+        """Return a message's current state and delivery history.
+
+        The broker retains a bounded number of events; see `Trace.known_since_ms`. Raises NotFound if the offset
+        has not been published yet.
+        """
+        response = await self._connection.request(
+            lambda: TraceRequest(0, self.name, partition, self._subscription, offset), Described
+        )
+        result = response.description
+        events = [TraceEvent(**each) for each in result["events"]]
+        known, acks = result["known_since_ms"], result["acks_since_ms"]
+        return Trace(partition, offset, result["state"], result["published_ms"], events, known, acks)
+
+    async def _page(
+        self,
+        build_request: Callable[[int, int, int, int], Request],
+        read: Callable[[dict[str, Any], int], list[T]],
+        limit: int,
+        from_offset: int,
+        partition: int | None,
+        after: str | None,
+    ) -> Page[T]:
+        """Scan partitions in turn until the page is full or the broker reaches its scan limit."""
+        if limit < 1:
+            raise BadRequest(f"limit must be at least 1, got {limit}.")
+        number, priority, offset = _parse_cursor(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
+        last = self.partitions - 1 if partition is None else partition
+        items: list[T] = []
+        while True:
+            request = partial(build_request, number, priority, offset, limit - len(items))
+            result = await self._connection.request(request, Described)
+            items += read(result.description, number)
+            cursor = result.description["after"]
+            if cursor is not None:
+                priority, offset = cursor
+                return Page(items, f"{number}:{priority}:{offset}")
+            if number >= last and partition is None:
+                self.partitions = await current_partition_count(self._connection, self.name, self.partitions)
+                last = self.partitions - 1
+            if number >= last:
+                return Page(items, None)
+            number, priority, offset = number + 1, PRIORITY_MAX, from_offset
+            if len(items) >= limit:
+                return Page(items, f"{number}:{priority}:{offset}")
+
+
+def _parse_cursor(after: str) -> tuple[int, int, int]:
+    """Parse a page cursor into (partition, priority, offset)."""
+    try:
+        number, priority, offset = map(int, after.split(":"))
+    except ValueError:
+        raise BadRequest(f"{after!r} is not a page cursor. Pass `after` from the previous page.") from None
+    return number, priority, offset
+
+
+def _ms(when: datetime) -> int:
+    return max(0, round(when.timestamp() * 1_000))

@@ -1,0 +1,689 @@
+"""The queue consumer: buffers leased messages, yields them one by one and settles them in ranges.
+
+The connection references the `Attachment`, and the application references the `Consumer`. If the application drops
+the consumer (for example with `break`), the attachment cancels itself once the yielded messages are settled or
+their leases expire.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice, repeat
+from types import TracebackType
+from typing import Any
+
+import anyio
+from anyio.lowlevel import checkpoint
+
+from plait.client.messages.leases import Lease, LeaseTracker, Settlement
+from plait.client.messages.types import Leased
+from plait.client.network.connection import Connection, Reply, closed_error, ignore_reply
+from plait.client.network.metadata import current_partition_count
+from plait.client.queues.admin import CLAIM_RECORDS, claim
+from plait.client.queues.flow import PREFETCH_BYTES, FlowControl
+from plait.client.runtime.backoff import Backoff
+from plait.client.runtime.durations import Duration, seconds
+from plait.client.runtime.event_loop import Event, is_orderly, new_event
+from plait.client.runtime.future import Future
+from plait.wire.batch import RecordRun, iterate_run
+from plait.wire.dead_letters import FEATURE_ERROR
+from plait.wire.declaration import Request
+from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
+from plait.wire.kinds import FEATURE_SEEN
+from plait.wire.requests import Cancel, Consume, Ping, Settle
+from plait.wire.responses import Deliver, Ok, Settled, read_result
+
+PREFETCH_RECORDS = 100
+"""Default limit on a consumer's unacknowledged messages."""
+YIELD_RECORDS_MAX = 128
+"""Maximum messages returned in a row before the consumer lets the event loop run and send pending acks."""
+EXTENSIONS_PER_LEASE = 3
+"""Renewals per lease period, so that a lease survives missed renewals."""
+DECODE_RECORDS = 1_000
+"""Messages decoded at a time; the blocking client takes these without a call into the event loop."""
+TICK_MIN_S = 0.01
+"""Minimum interval between a consumer's checks for a blocked event loop."""
+CANCEL_S = 5.0
+"""Maximum time that closing a consumer waits for the broker's confirmation."""
+
+
+class Attachment:
+    """A consumer's registration with the broker, its prefetch buffer and its leases. Re-registers on reconnect."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        queue: str,
+        prefetch: int,
+        lease_ms: int,
+        auto_extend: bool,
+        options: dict[str, Any] | None = None,
+        subscription: str = "",
+        prefetch_bytes: int = PREFETCH_BYTES,
+    ) -> None:
+        """`options` are sent with CONSUME. If `subscription` is set, `queue` names its topic."""
+        connection.check_usable()
+        self._subscription = subscription
+        self.connection = connection
+        self.queue = queue
+        self.prefetch = prefetch
+        self.lease_ms = lease_ms
+        """The lease duration requested from the broker; never 0."""
+        self.options = options or {}
+        self.tracker = LeaseTracker(self._dirty)
+        self.tracker.source, self.tracker.subscription = queue, subscription
+        self.tracker.namespace = connection.namespace
+        self.tracker.check_usable = connection.check_usable
+        self.error: PlaitError | None = None
+        """The error that ended the consumer."""
+        self._ready: deque[Leased] = deque()  # the next messages, all of one lease
+        self.current: Iterator[Leased] = iter(())
+        """The still undecoded messages of the lease being read, which follow those in `_ready`."""
+        self._seen: dict[int, tuple[int, int]] = {}  # by partition: last yielded (lease id, offset)
+        self.failed = False
+        """Whether the application left the consumer's `async with` block with an exception."""
+        self._awake_s = anyio.current_time()  # lower bound on the arrival time of unread deliveries
+        self.has_claimed = False
+        self._verifying = False
+        self._probed = False
+        self.failure: PlaitError | None = None
+        """The error of a failed `ack_soon`, `nack_soon` or `reject_soon`, raised by the next `flush`."""
+        self.closed = False
+        self._auto_extend = auto_extend
+        self.tag = connection.new_tag()
+        self._flow = FlowControl(connection, self.tag, prefetch_bytes)
+        self._runs: deque[tuple[Lease, RecordRun]] = deque()
+        self._wake: Event | None = None
+        self._in_flight: dict[Settlement, None] = {}
+        self._abandoned = False
+        self._stopped = False
+        self._attached = False
+        self.confirmed = False
+        """Whether the broker has accepted the current registration."""
+        self.subscribe_request: Request | None = None
+        """The request to resend if the shared subscription is auto-deleted before the first CONSUME succeeds."""
+        self._backoff = Backoff(connection.environment.random)
+        connection.listeners[self] = None
+        connection.receivers[self.tag] = self
+        if connection.ready:
+            self.on_connect()
+        if auto_extend:
+            self._renew_leases()
+        self._tick(self._awake_s)
+
+    # Interface for Consumer
+
+    def take(self, now_s: float) -> Leased | None:
+        """Return the next decoded message if its lease is valid. May be called from another thread."""
+        try:
+            if self._ready[0].lease.valid_until_s <= now_s:
+                return None
+            message = self._ready.popleft()
+        except IndexError:
+            return None
+        self._seen[message.partition] = message.lease.lease_id, message.offset
+        return message
+
+    def poll(self) -> Leased | None:
+        """Return the next prefetched message, or None if there is none or its lease may have expired."""
+        return self.take(self.connection.loop.time()) if self._ready or self._decode() else None
+
+    def has_message(self) -> bool:
+        """Return whether `take` would return a message."""
+        with suppress(IndexError):  # another thread took it
+            return self._decode() and self._ready[0].lease.valid_until_s > self.connection.loop.time()
+        return False
+
+    def _decode(self) -> bool:
+        while not self._ready:
+            self._ready.extend(islice(self.current, DECODE_RECORDS))
+            if not self._ready and not self.next_run():
+                return False
+        return True
+
+    def next_run(self) -> bool:
+        """Point `current` at the next buffered range of leased messages. Return False if there is none."""
+        if not self._runs:
+            return False
+        lease, run = self._runs.popleft()
+        self._flow.remove(len(run.body))
+        self.current = map(Leased, iterate_run(run), repeat(lease))
+        return True
+
+    async def wait(self) -> None:
+        """Wait for deliveries. Raises Unavailable, Closed, or the error that ended the consumer."""
+        error = self.error or self.connection.outage_error
+        if error is not None or self.closed:
+            raise error or closed_error()
+        if not self._runs:
+            self._flow.clear()
+        if self._attached and self._ready:
+            self._verify()
+        elif self._attached and self._probed:
+            self._probed = False
+            self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), ignore_reply)
+        if self._wake is None or self._wake.is_set():
+            self._wake = new_event()
+        await self._wake.wait()
+
+    async def flush(self) -> None:
+        """Wait until all acks, nacks and rejects are confirmed. Raises the errors of `*_soon` calls."""
+        self.connection.check_usable()
+        self._collect()
+        for settlement in list(self._in_flight):
+            await settlement.future.wait_done()
+        lost, self.tracker.lost_records = self.tracker.lost_records, 0
+        failure, self.failure = self.failure, None
+        if failure is not None:
+            raise failure
+        if lost:
+            raise LeaseLost(
+                f"The leases of {lost} messages expired, or the messages were claimed or purged, before "
+                "they were settled. They may be redelivered. Make processing idempotent, or use longer "
+                "leases (lease_s, auto_extend).",
+                records=lost,
+            )
+
+    async def cancel(self) -> None:
+        """Send pending acks, nacks and rejects, requeue the remaining messages and stop delivery."""
+        if self.closed:
+            return
+        future: Future[None] = Future()
+        with anyio.move_on_after(CANCEL_S):
+            if self.connection.up:
+                self._collect()
+                if not self.closed:
+                    self.closed = True  # prevents a second CANCEL while this one waits
+                    self.connection.post(self._cancel_request(), lambda _: future.resolve(None))
+                    await future.wait_done()
+                for settlement in list(self._in_flight):
+                    await settlement.future.wait_done()
+        self._close()
+
+    def stop(self) -> None:
+        """Pause delivery and requeue the prefetched messages. Those already yielded keep their leases."""
+        self._stopped = True
+        if self._attached and not self.closed and self.connection.supports(FEATURE_SEEN):
+            self._flow.pause()
+            for message in self._take_current():
+                self.release(message.lease, message.offset)
+            while self._runs:
+                lease, run = self._runs.popleft()
+                for offset in range(run.first_offset, run.first_offset + run.count):
+                    self.release(lease, offset)
+        self._notify()
+
+    def abandon(self) -> None:
+        """Cancel a garbage-collected consumer once its yielded messages are settled or their leases expire."""
+        if not self.closed and not self._abandoned:
+            self._abandoned = True
+            self._auto_extend = False
+            self.drop_runs()
+            self._end_if_abandoned()
+            self.connection.timers.call_later(self.lease_ms / 1000, self.cancel_soon)
+
+    # Connection events
+
+    def on_connect(self) -> None:
+        if not self._attached and not self.closed:
+            if self._abandoned or self._stopped:
+                self._close()
+                return
+            self._attached = True
+            options = {**self.options, "probe": True} if self.connection.supports(FEATURE_SEEN) else self.options
+            self.connection.post(
+                Consume(0, self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, options),
+                self._on_consume_response,
+            )
+
+    def on_disconnect(self) -> None:
+        self._detached()
+        self._notify()
+
+    def _detached(self) -> None:
+        """Discard buffered messages and leases after the broker has dropped this consumer and requeued them."""
+        self._attached = self.confirmed = False
+        self._runs.clear()
+        self._flow.clear()
+        self.current = iter(())
+        self._forget_leases()
+
+    def on_deliver(self, deliver: Deliver) -> None:
+        if self._abandoned or self.error is not None:
+            return  # CANCEL will requeue them
+        now_s = self.connection.loop.time()
+        if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
+            self._probed = True
+            self.tracker.mark_unverified()
+        for each in deliver.runs:
+            run = each.run
+            lease = self.tracker.grant(
+                deliver.partition, each.lease_id, run.first_offset, run.count, each.deliveries, now_s
+            )
+            lease.valid_until_s = self._awake_s + self.lease_ms / 1000
+            self._runs.append((lease, run))
+            self._flow.add(len(run.body))
+        if self._stopped:
+            self.stop()  # these were sent before the broker paused delivery
+        self._notify()
+
+    def on_gone(self, error: PlaitError) -> None:
+        if error.retriable and not self._abandoned:  # the queue's leader is changing
+            self._detached()
+            self._attach_later()
+        else:
+            self.error = error
+            self.drop_runs()
+            self._forget_leases()
+        self._notify()
+
+    def _on_consume_response(self, reply: Reply) -> None:
+        if isinstance(reply, Ok):
+            self._backoff.reset()
+            self.subscribe_request = None
+            self.confirmed = True
+            self._notify()
+            return
+        self._attached = False
+        request = self.subscribe_request
+        if isinstance(reply, NotFound) and request is not None and self.connection.up and not self.closed:
+            self.connection.post(request, self._on_resubscribed)  # auto-deleted with its last consumer
+        elif not reply.retriable:
+            self.on_gone(reply)
+        else:
+            self._attach_later()
+
+    def _on_resubscribed(self, reply: Reply) -> None:
+        if isinstance(reply, Ok) or reply.retriable:
+            self._attach_later()
+        else:
+            self.on_gone(reply)
+
+    def _attach_later(self) -> None:
+        if self.connection.up:  # otherwise `on_connect` reattaches
+            self.connection.timers.call_later(self._backoff.next_s(), self._reattach)
+
+    def _reattach(self) -> None:
+        if self.connection.ready:
+            self.on_connect()
+
+    # Settlements
+
+    def _dirty(self) -> None:
+        self.connection.before_write(self._collect)
+
+    def _collect(self) -> None:
+        for settlement in self.tracker.collect():
+            if not self._attached:
+                self._fail(settlement, _unsent_error())
+                continue
+            self._in_flight[settlement] = None
+            for ranges in settlement.frames():
+                self.connection.post(
+                    Settle(
+                        0,
+                        self.tag,
+                        settlement.partition,
+                        settlement.action,
+                        settlement.span_ms,
+                        [(lease_id, first, last) for lease_id, first, last in ranges],
+                        settlement.error if settlement.error and self.connection.supports(FEATURE_ERROR) else "",
+                    ),
+                    partial(self._on_settle_response, settlement),
+                )
+        self._end_if_abandoned()
+
+    def _on_settle_response(self, settlement: Settlement, reply: Reply) -> None:
+        if isinstance(reply, Ok):
+            settlement.on_response(read_result(Settled, reply).lost)
+            if settlement.future.done:
+                self._in_flight.pop(settlement, None)
+                if settlement.unawaited:
+                    self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
+        else:
+            # NotFound means that the broker ended this consumer and its notification has not arrived yet.
+            ended = isinstance(reply, NotLeader | NotFound)
+            self._fail(settlement, _leader_changed_error() if ended else reply)
+
+    def _fail(self, settlement: Settlement, error: PlaitError) -> None:
+        self._in_flight.pop(settlement, None)
+        settlement.future.reject(error)
+        if settlement.unawaited:
+            self.failure = error
+
+    def _renew_leases(self) -> None:
+        if self._auto_extend and not self.closed:
+            older_s = self.lease_ms / 1000 / EXTENSIONS_PER_LEASE
+            self.tracker.renew(anyio.current_time(), older_s / 2, self.lease_ms)
+            self.connection.timers.call_later(older_s, self._renew_leases)
+
+    # Lease validity
+
+    def _tick(self, awake_s: float) -> None:
+        if not self.closed:
+            self._awake_s = awake_s
+            may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)  # a lost ping ends up here
+            if may_release and not self._auto_extend and not self.has_claimed:
+                self._release_unseen(awake_s + self.lease_ms / 2000)
+            interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
+            self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
+
+    def _release_unseen(self, before_s: float) -> None:
+        """Requeue a partition's only prefetched message if its lease may expire before `before_s`.
+
+        The expiry would count as a failed delivery, although the application never saw the message.
+        """
+        runs = Counter(lease.partition for lease, _ in self._runs)
+        expiring = [
+            (lease, run)
+            for lease, run in self._runs
+            if run.count == 1 == runs[lease.partition] and lease.valid_until_s < before_s
+        ]
+        for lease, run in expiring:
+            self._runs.remove((lease, run))
+            self._flow.remove(len(run.body))
+            self.release(lease, run.first_offset)
+        if expiring:
+            self._flow.pause()
+
+    def release(self, lease: Lease, offset: int) -> None:
+        """Requeue a record without raising its delivery count. Older brokers get an ordinary nack instead."""
+        self.tracker.settle(lease, offset, "release" if self.connection.supports(FEATURE_SEEN) else "return")
+
+    def _check_awake(self, late_s: float) -> None:
+        """If this timer fired late, ping the broker to flush out deliveries whose leases aged in the socket."""
+        now_s = anyio.current_time()
+        if now_s > late_s and self.connection.up and not self.closed:
+            self.connection.post(Ping(0), lambda _: self._tick(now_s))
+        else:
+            self._tick(now_s)
+
+    def _verify(self) -> None:
+        """Extend the lease of the next messages to learn which of them this consumer still holds."""
+        for message in list(self._ready)[:1] if not self._verifying else ():
+            self._verifying, lease = True, message.lease
+            ranges = [(lease.lease_id, message.offset, lease.last)]
+            self.connection.post(
+                Settle(0, self.tag, lease.partition, "extend", self.lease_ms, ranges),
+                partial(self._verified, lease, anyio.current_time() + self.lease_ms / 1000),
+            )
+
+    def _verified(self, lease: Lease, until_s: float, reply: Reply) -> None:
+        if not isinstance(reply, Ok):
+            self.connection.timers.call_later(self._backoff.next_s(), self._end_verifying)
+            return
+        lost = {offset for first, last in read_result(Settled, reply).lost for offset in range(first, last + 1)}
+        for message in self._take_current() if lost else ():
+            if message.lease is lease and message.offset in lost:
+                self.tracker.untrack(lease, message.offset)
+            else:
+                self._ready.append(message)
+        lease.valid_until_s = until_s
+        self._end_verifying()
+
+    def _end_verifying(self) -> None:
+        self._verifying = False
+        self._notify()
+
+    def _take_current(self) -> list[Leased]:
+        """Remove and return the current lease's unread messages. Safe while another thread calls `take`."""
+        messages = []
+        with suppress(IndexError):
+            while True:
+                messages.append(self._ready.popleft())
+        return [*messages, *self.current]
+
+    # Shutdown
+
+    def _cancel_request(self) -> Cancel:
+        """Build a CANCEL that names the last message the application saw in each partition.
+
+        Without that list, the broker assumes a crash and redelivers the messages singly to find a poison message.
+        """
+        self.drop_runs()
+        if not self.connection.supports(FEATURE_SEEN) or (self.failed and self.tracker.open_records > 1):
+            return Cancel(0, self.tag)
+        return Cancel(0, self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
+
+    def drop_runs(self) -> None:
+        """Discard prefetched messages. The broker requeues them on CANCEL."""
+        for lease, run in self._runs:
+            self.tracker.release(lease, run.count)
+        self._runs.clear()
+        for message in self._take_current():
+            self.tracker.release(message.lease, 1)
+        self.current = iter(())
+
+    def _forget_leases(self) -> None:
+        self._ready.clear()
+        self._seen.clear()
+        for settlement in self.tracker.forget():
+            self._fail(settlement, _unsent_error())
+
+    def _end_if_abandoned(self) -> None:
+        if self._abandoned and not self.tracker.open_records:
+            self.cancel_soon()
+
+    def cancel_soon(self) -> None:
+        """Cancel without waiting for the response. Unsettled messages are requeued."""
+        if not self.closed:
+            self.closed = True
+            self._collect()
+            if self.connection.up:
+                future: Future[None] = Future()
+                self.connection.cancellations[future] = None
+                self.connection.post(self._cancel_request(), partial(self._on_cancelled, future))
+            self._close()
+
+    def _on_cancelled(self, future: Future[None], reply: Reply) -> None:
+        del self.connection.cancellations[future]
+        future.resolve(None)
+
+    def _close(self) -> None:
+        self.closed = True
+        self._runs.clear()
+        self.current = iter(())
+        self.connection.listeners.pop(self, None)
+        self.connection.receivers.pop(self.tag, None)
+        self._forget_leases()
+        self._notify()
+
+    def _notify(self) -> None:
+        if self._wake is not None:
+            self._wake.set()
+
+
+class Consumer:
+    """An iterator of leased messages: `async for message in queue.consume()`.
+
+    Consumers of one queue compete for its messages. Each holds up to `prefetch` leases, which `auto_extend` renews
+    while the consumer is open. The consumer reattaches automatically after a lost connection. Its unacknowledged
+    messages are then redelivered, and acknowledging the old copies raises LeaseLost.
+
+    Leaving `async with queue.consume() as consumer:` requeues unsettled messages immediately. A consumer that is
+    dropped without closing does so once the messages you received are settled. Prefetched messages that you never
+    saw are requeued without counting as delivered.
+    """
+
+    def __init__(
+        self,
+        attach: Callable[[], Attachment],
+        prefetch: int,
+        partitions: int = 1,
+        idle_timeout_s: Duration | None = None,
+    ) -> None:
+        self._idle_timeout_s = math.inf if idle_timeout_s is None else seconds(idle_timeout_s)
+        if not isinstance(self._idle_timeout_s, int | float) or not self._idle_timeout_s > 0:
+            raise SettingInvalid(f"idle_timeout_s must be above 0 seconds, or None, got {idle_timeout_s!r}.")
+        self._stopped = False
+        self._attach = attach
+        self._partitions = partitions
+        self._attachment: Attachment | None = None
+        self._yield_records = max(1, min(YIELD_RECORDS_MAX, prefetch // 4))
+        self._left = self._yield_records
+        self._closed = False
+
+    async def start(self) -> None:
+        """Start receiving messages. Iteration calls this automatically. Raises Closed after `aclose`."""
+        if self._closed:
+            raise closed_error()
+        if self._attachment is None:
+            attachment = self._attachment = self._attach()
+            weakref.finalize(self, attachment.connection.schedule_cleanup, attachment.abandon).atexit = False
+            if self._stopped:
+                attachment.stop()
+
+    def stop(self) -> None:
+        """End iteration after the current message. Safe to call from a signal handler or any thread.
+
+        Messages already received keep their leases and can still be settled. Prefetched messages are requeued
+        without counting as delivered. A stopped consumer cannot be restarted.
+        """
+        self._stopped = True
+        if (attachment := self._attachment) is not None:
+            attachment.connection.timers.call_threadsafe(attachment.stop)
+
+    async def claim(
+        self,
+        *,
+        idle_s: Duration | None = None,
+        offsets: Iterable[tuple[int, int]] | None = None,
+        limit: int = CLAIM_RECORDS,
+        counts: bool = True,
+    ) -> Sequence[tuple[int, int]]:
+        """Take over up to `limit` messages from other consumers, and return their (partition, offset) pairs.
+
+        `idle_s` is the minimum time held, in seconds. `offsets` selects (partition, offset) pairs; without it, the
+        oldest deliveries are claimed first. Claimed messages arrive through normal iteration with a new lease, and
+        their previous consumer gets LeaseLost when settling them. With `counts`, the claim counts as a delivery,
+        and a message at `max_deliveries` is dead-lettered instead.
+
+        Raises SettingInvalid if `limit` is below 1, or neither `idle_s` nor `offsets` is given.
+        """
+        await self.start()
+        assert self._attachment is not None, "started"
+        positions = None if offsets is None else list(offsets)
+        if positions is None and idle_s is None:
+            raise SettingInvalid("Specify which messages to claim with `idle_s`, `offsets` or both.")
+        if limit < 1:
+            raise SettingInvalid(f"limit must be at least 1, got {limit}.")
+        if positions is None:
+            attachment = self._attachment
+            self._partitions = await current_partition_count(
+                attachment.connection, attachment.queue, self._partitions
+            )
+        self._attachment.has_claimed = True
+        connection, tag = self._attachment.connection, self._attachment.tag
+        return await claim(connection, tag, self._partitions, positions, seconds(idle_s or 0), limit, counts)
+
+    async def flush(self) -> None:
+        """Wait until all acks, nacks and rejects so far, including those from `ack_soon`, are durable.
+
+        Raises LeaseLost or OutcomeUnknown if any failed; those messages may be redelivered.
+        """
+        if self._attachment is not None:
+            await self._attachment.flush()
+
+    async def aclose(self) -> None:
+        """Send pending acks, nacks and rejects, requeue the remaining messages and close the consumer.
+
+        A failed `ack_soon` is not reported here, and its message may be redelivered. Call `flush` first to check.
+        """
+        self._closed = True
+        attachment = self._attachment
+        if attachment is not None and not attachment.closed:
+            attachment.drop_runs()
+            await attachment.cancel()
+
+    def release_soon(self, message: Leased) -> None:
+        """Requeue an unprocessed message without waiting. This delivery does not count toward `max_deliveries`."""
+        if self._attachment is not None and message.settle_elsewhere():
+            self._attachment.release(message.lease, message.offset)
+
+    def take_ready(self, limit: int) -> list[Leased]:
+        """Return up to `limit` prefetched messages without waiting."""
+        if self._attachment is None or self._stopped:
+            return []
+        return list(islice(iter(self._attachment.poll, None), limit))
+
+    def __aiter__(self) -> Consumer:
+        return self
+
+    async def __anext__(self) -> Leased:
+        self._left -= 1
+        attachment = self._attachment
+        if self._left > 0 and attachment and not self._stopped and (message := attachment.poll()) is not None:
+            return message
+        while await self._wait_for_message():
+            if self._attachment is not None and (message := self._attachment.poll()) is not None:
+                return message
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> Consumer:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if self._attachment is not None:
+            self._attachment.failed = error is not None
+        if is_orderly(error):
+            await self.aclose()
+        elif self._attachment is not None:
+            self._closed = True
+            self._attachment.cancel_soon()
+
+    async def _wait_for_message(self) -> bool:
+        """Yield to the event loop, then wait until a message is ready. Return False if iteration has ended."""
+        self._left = self._yield_records
+        if self._attachment is None:
+            if self._stopped:
+                return False
+            await self.start()
+        attachment = self._attachment
+        assert attachment is not None, "started"
+        if not self._closed and not self._stopped:
+            attachment.connection.check_usable()
+        await checkpoint()
+        now_s = attachment.connection.loop.time
+        idle_at_s = now_s() + self._idle_timeout_s
+        while not self._closed and not self._stopped:
+            if attachment.has_message():
+                return True
+            if self._idle_timeout_s == math.inf or not attachment.confirmed:
+                await attachment.wait()
+                idle_at_s = now_s() + self._idle_timeout_s  # an outage is not an empty queue
+                continue
+            with anyio.CancelScope(deadline=idle_at_s) as idle:
+                await attachment.wait()
+            if idle.cancelled_caught and attachment.confirmed and not attachment.has_message():
+                self._stopped = True
+        if self._stopped:
+            attachment.stop()
+        return False
+
+
+def check_prefetch(prefetch: int) -> None:
+    """Raise SettingInvalid unless `prefetch` is a non-negative integer."""
+    if type(prefetch) is not int or prefetch < 0:
+        raise SettingInvalid(f"prefetch must be an integer of at least 0, got {prefetch!r}.")
+
+
+def _unsent_error() -> LeaseLost:
+    return LeaseLost(
+        "The connection was lost before this settlement was sent, so the messages may be redelivered. "
+        "Make processing idempotent."
+    )
+
+
+def _leader_changed_error() -> LeaseLost:
+    return LeaseLost(
+        "The queue's leader changed before this settlement was applied, so the messages may be "
+        "redelivered. Make processing idempotent."
+    )

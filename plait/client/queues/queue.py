@@ -1,0 +1,164 @@
+"""`Queue`: a work queue."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Unpack
+
+import anyio
+
+from plait.client.destination import Description, Destination, DestinationClient
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.messages.types import Headers, Message, Received
+from plait.client.messages.values import Text, Value
+from plait.client.queues.admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
+from plait.client.queues.browse import Browsable
+from plait.client.queues.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
+from plait.client.queues.flow import PREFETCH_BYTES, check_prefetch_bytes
+from plait.client.queues.receive import Receivable
+from plait.client.queues.replies import REQUEST_S, Replies, error_reply
+from plait.client.runtime.durations import Duration, seconds
+from plait.wire.errors import StorageDamaged
+
+
+@dataclass(frozen=True, slots=True)
+class Backlog:
+    """A queue's depth: the count and size of unacknowledged messages, and how many of them are leased."""
+
+    records: int
+    size_bytes: int
+    leased: int
+
+
+class Queue(Destination, Browsable, Receivable):
+    """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
+
+    arranged = True
+
+    def __init__(self, client: DestinationClient, description: Description, replies: Replies) -> None:
+        super().__init__(client, description)
+        self._replies = replies
+
+    def consume(
+        self,
+        *,
+        prefetch: int = PREFETCH_RECORDS,
+        prefetch_bytes: int = PREFETCH_BYTES,
+        lease_s: Duration | None = None,
+        auto_extend: bool = True,
+        priority: int = 0,
+        exclusive: bool = False,
+        idle_timeout_s: Duration | None = None,
+    ) -> Consumer:
+        """Create a consumer: `async for message in queue.consume(): ...; await message.ack()`.
+
+        - `prefetch`: the limit on unacknowledged messages. Higher is faster; lower is fairer between consumers. It
+          is divided among the partitions, with at least one each. With 0, only `Consumer.claim` yields messages.
+        - `prefetch_bytes`: the broker pauses delivery while this many bytes are buffered in the client.
+        - `lease_s`: the visibility timeout in seconds. Defaults to the queue's `lease_ms`.
+        - `auto_extend`: renew leases while the consumer is open and the event loop runs.
+        - `priority`: lower-priority consumers receive messages only while this one is at its prefetch limit.
+        - `exclusive`: allow no other consumer. On a conflict, iterating the later consumer raises InUse.
+        - `idle_timeout_s`: end iteration, as `Consumer.stop` does, after waiting this long for a message.
+
+        Raises SettingInvalid for an invalid prefetch limit.
+        """
+        check_prefetch(prefetch)
+        check_prefetch_bytes(prefetch_bytes)
+        lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(seconds(lease_s) * 1000))
+        requested = {"priority": priority, "exclusive": exclusive}
+        options = {name: value for name, value in requested.items() if value}
+        attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)
+        return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions, idle_timeout_s)
+
+    async def request(
+        self,
+        value: Value,
+        *,
+        timeout_s: Duration = REQUEST_S,
+        key: Text | None = None,
+        headers: Headers | None = None,
+        **delivery: Unpack[DeliveryOptions],
+    ) -> Received:
+        """Publish a message, and return the reply that a `Worker` or a caller of `reply` sends.
+
+        Raises TimedOut after `timeout_s` seconds, when the request also expires. A consumer may already have
+        started on it. Raises RequestFailed if the reply is an error, and the errors of `publish`.
+        """
+        message = Message(value, key=key, headers=headers, **delivery)
+        return await self._replies.request(self, message, seconds(timeout_s))
+
+    async def reply(
+        self, request: Received, value: Value = b"", *, headers: Headers | None = None, error: str | None = None
+    ) -> bool:
+        """Reply to a request with `value`, or with `error`, which makes the requester raise RequestFailed.
+
+        This does not acknowledge the request. Returns False if it has no reply queue, or that queue is gone.
+        """
+        message = Message(value, headers=headers) if error is None else error_reply(error)
+        return await self._replies.reply(request, message)
+
+    async def pause(self) -> None:
+        """Pause delivery to all consumers until `resume`. Publishing and existing leases are unaffected."""
+        await self.change(paused=True)
+
+    async def resume(self) -> None:
+        """Resume delivery after `pause`."""
+        await self.change(paused=False)
+
+    async def backlog(self) -> Backlog:
+        """Return the current queue depth. Raises NotFound, or StorageDamaged if a partition is damaged."""
+        details = (await self.describe()).details.get("partitions_detail", [])
+        for each in details:
+            if each.get("failure"):
+                raise StorageDamaged(each["failure"], partition=each["partition"])
+        return Backlog(
+            records=sum(each["backlog_records"] for each in details),
+            size_bytes=sum(each["backlog_bytes"] for each in details),
+            leased=sum(each["leased"] for each in details),
+        )
+
+    async def purge(self, *, leased: bool = False) -> int:
+        """Remove all unleased messages, and leased ones too if `leased` is true. Return the number removed.
+
+        Messages published after this returns, and dead letters being moved, are kept. If the request is retried
+        after a lost connection, the count omits messages that the first attempt removed.
+        """
+        return await purge(self._connection, await self.describe(), leased)
+
+    async def redrive(
+        self,
+        *,
+        to: str | None = None,
+        from_: str | None = None,
+        subscription: str | None = None,
+        limit: int | None = None,
+        wait: bool = True,
+    ) -> RedriveStatus:
+        """Move messages from this dead-letter queue back to their sources, or to the queue `to`.
+
+        A shared subscription's dead letters return to that subscription alone. `from_` selects messages by source
+        queue or topic, `subscription` by source subscription, and `limit` caps their number.
+        Leased messages stay, as do those
+        without a target (`RedriveStatus.stayed`). Each message is moved exactly once, even across failures. The
+        redrive waits while a target is full.
+
+        With `wait=False` this returns immediately; see `redrive_status` and `stop_redrive`. Raises InUse if a
+        redrive is already running, or NotFound if `to` does not exist.
+        """
+        result = await begin_redrive(self._connection, self.name, to, from_, limit, subscription)
+        while wait and result.state == "running":
+            await anyio.sleep(REDRIVE_POLL_S)
+            result = await self.redrive_status()
+        return result
+
+    async def redrive_status(self) -> RedriveStatus:
+        """Return the progress of this queue's latest redrive."""
+        return await redrive_status(self._connection, self.name, stop=False)
+
+    redriven = redrive_status  # compatibility alias
+
+    async def stop_redrive(self) -> RedriveStatus:
+        """Stop moving dead letters out of this queue. Messages already sent still reach their target queue."""
+        return await redrive_status(self._connection, self.name, stop=True)

@@ -1,0 +1,1 @@
+"""Event loop primitives that work on both asyncio and trio."""

@@ -1,0 +1,1 @@
+"""Topics: readers, subscriptions and consumer groups."""

@@ -1,0 +1,218 @@
+"""Prefetching for one partition, with one FETCH in flight and a bounded buffer.
+
+A fetcher has no task: each response callback sends the next request. It resumes at its position after a reconnect.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain, repeat
+from typing import Protocol
+
+from plait.client.messages.types import Received
+from plait.client.network.connection import Connection, Reply
+from plait.client.network.metadata import PinnedTopic
+from plait.client.runtime.backoff import Backoff
+from plait.wire.batch import Record, iterate, read_header, split
+from plait.wire.declaration import Request
+from plait.wire.errors import OffsetOutOfRange, PlaitError
+from plait.wire.filters import Filter
+from plait.wire.header import LENGTH_END
+from plait.wire.kinds import FEATURE_NEAREST
+from plait.wire.requests import Fetch
+from plait.wire.responses import Fetched, Ok, read_result
+from plait.wire.subscribing import FetchMatching
+
+FETCH_BYTES = 1024 * 1024
+"""Bytes requested per FETCH."""
+FETCH_AHEAD_BYTES = 2 * 1024 * 1024
+"""Fetching pauses while a partition has this many unread bytes."""
+SLICE_BYTES = 128 * 1024
+"""Bytes decoded between yields to the event loop."""
+FETCH_WAIT_MS = 5_000
+"""Long-poll timeout of a FETCH."""
+
+
+@dataclass(slots=True)
+class Chunk:
+    """The batches of one FETCH response. Records before offset `first` are skipped."""
+
+    partition: int
+    first: int
+    next_offset: int
+    batches: memoryview
+    namespace: str = ""
+    exhausted: bool = False
+    """Whether `slices` has been iterated to its end."""
+
+    def slices(self, stop_at: int | None) -> Iterator[Iterator[Received]]:
+        """Yield the records from `first` to `stop_at` (exclusive) in slices of about SLICE_BYTES.
+
+        Raises BatchInvalid.
+        """
+        last = (1 << 63) - 1 if stop_at is None else stop_at - 1
+        start = at = 0
+        while at < len(self.batches):
+            at += LENGTH_END + int.from_bytes(self.batches[at + LENGTH_END - 4 : at + LENGTH_END], "big")
+            if at - start >= SLICE_BYTES or at >= len(self.batches):
+                yield self._messages(self.batches[start:at], last)
+                start = at
+        self.exhausted = True
+
+    def _messages(self, batches: memoryview, last: int) -> Iterator[Received]:
+        records = chain.from_iterable(self._records(batch, last) for batch in split(batches))
+        # `map` avoids an extra Python frame per record.
+        return map(Received, records, repeat(self.partition), repeat(self.namespace))
+
+    def _records(self, batch: memoryview, last: int) -> Iterable[Record]:
+        first, header = self.first, read_header(batch)
+        if header.base_offset >= first and header.last_offset <= last:
+            return iterate(batch)
+        return (record for record in iterate(batch) if first <= record.offset <= last)
+
+
+class ChunkReader(Protocol):
+    """The interface through which a fetcher reports to its reader."""
+
+    @property
+    def nearest(self) -> bool:
+        """Whether follower reads are allowed."""
+
+    @property
+    def filter(self) -> Filter | None:
+        """The server-side filter, if any."""
+
+    def on_chunk(self, fetcher: Fetcher) -> None:
+        """Notify the reader that `fetcher` has new records, has failed, or has reached its stop offset."""
+
+    def partitions_seen(self, count: int) -> None:
+        """Tell the reader the topic's partition count from a FETCH response (0 if the broker omitted it)."""
+
+    def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
+        """Return the offset to resume at after OffsetOutOfRange, or None to fail."""
+
+
+class Fetcher:
+    """One partition's fetch position and prefetch buffer."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        topic: PinnedTopic,
+        partition: int,
+        offset: int,
+        reader: ChunkReader,
+        stop_at: int | None,
+    ) -> None:
+        self.partition = partition
+        self.position = offset
+        """Offset of the next record to fetch."""
+        self.stop_at = stop_at
+        self.end_offset = offset
+        """The partition's end offset in the latest response."""
+        self.error: PlaitError | None = None
+        self.closed = False
+        self._connection = connection
+        self._topic = topic
+        self._reader = reader
+        self._chunks: deque[Chunk] = deque()
+        self._ahead_bytes = 0
+        self._request_id = 0
+        self._in_flight = False
+        self._request: Request | None = None
+        self._backoff = Backoff(connection.environment.random)
+
+    @property
+    def done(self) -> bool:
+        """Whether all records before `stop_at` have been fetched."""
+        return self.stop_at is not None and self.position >= self.stop_at
+
+    def pump(self) -> None:
+        """Send a FETCH if none is in flight and the buffer has room."""
+        if (
+            not self._in_flight
+            and not self.closed
+            and not self.done
+            and self.error is None
+            and self._ahead_bytes < FETCH_AHEAD_BYTES
+            and self._connection.ready
+        ):
+            self._in_flight = True
+            self._request_id += 1
+            request_id = self._request_id
+            self._request = self._fetch()
+            self._connection.post(self._request, lambda reply: self._on_response(reply, request_id))
+
+    def close(self) -> None:
+        self.closed = True
+        self._connection.end_poll(self._request)
+
+    def _fetch(self) -> Request:
+        nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
+        arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
+        if (record_filter := self._reader.filter) is not None:
+            return FetchMatching(0, *arguments, record_filter.plain())
+        return Fetch(0, *arguments)
+
+    def take(self) -> Chunk | None:
+        """Remove and return the oldest buffered chunk, if any."""
+        if not self._chunks:
+            return None
+        chunk = self._chunks.popleft()
+        self._ahead_bytes -= len(chunk.batches)
+        self.pump()
+        return chunk
+
+    def seek(self, offset: int) -> None:
+        """Discard the buffer and fetch from `offset`."""
+        self._request_id += 1  # invalidates any in-flight response
+        self._connection.end_poll(self._request)
+        self._in_flight = False
+        self._chunks.clear()
+        self._ahead_bytes = 0
+        self.position = offset
+        self.error = None
+        self.pump()
+
+    def _on_response(self, reply: Reply, request_id: int) -> None:
+        if request_id != self._request_id or self.closed:
+            return
+        self._in_flight = False
+        if isinstance(reply, Ok):
+            self._backoff.reset()
+            self._fetched(read_result(Fetched, reply), reply.payload)
+        elif isinstance(reply, OffsetOutOfRange):
+            self._out_of_range(reply)
+        elif reply.retriable:
+            if self._connection.up:  # otherwise fetching resumes on reconnect
+                self._connection.timers.call_later(self._backoff.next_s(), self.pump)
+        else:
+            self.error = reply
+            self._reader.on_chunk(self)
+
+    def _fetched(self, fetched: Fetched, batches: memoryview) -> None:
+        self.end_offset = fetched.end_offset
+        self._reader.partitions_seen(fetched.partitions)
+        if fetched.next_offset > self.position:
+            if self._chunks and not batches:  # merge empty chunks so that they cannot pile up
+                self._chunks[-1].next_offset = fetched.next_offset
+            else:
+                bounds = self.partition, self.position, fetched.next_offset
+                self._chunks.append(Chunk(*bounds, batches, self._connection.namespace))
+            self._ahead_bytes += len(batches)
+            self.position = fetched.next_offset
+            self._reader.on_chunk(self)
+        self.pump()
+
+    def _out_of_range(self, error: OffsetOutOfRange) -> None:
+        resume_at = self._reader.on_out_of_range(self, error)
+        if resume_at is not None and resume_at != self.position:
+            self.position = resume_at
+            if self.done:  # no further response will wake the reader
+                self._reader.on_chunk(self)
+            self.pump()
+        else:
+            self.error = error
+            self._reader.on_chunk(self)

@@ -1,0 +1,320 @@
+"""The topic reader, used for replay and as the base of subscriptions."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+from itertools import islice
+from types import TracebackType
+from typing import Literal
+
+import anyio
+from anyio.lowlevel import checkpoint
+
+from plait.client.messages.types import Received
+from plait.client.network.connection import Connection, closed_error
+from plait.client.network.metadata import PinnedTopic
+from plait.client.topics.fetcher import Chunk, Fetcher
+from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
+from plait.wire.filters import Filter
+from plait.wire.requests import Locate
+from plait.wire.responses import Located
+
+Position = int | datetime | Literal["beginning", "end"]
+"""A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""
+
+
+class FetcherSet:
+    """A reader's fetchers, registered as a connection listener.
+
+    This is separate from `Reader` so that an unclosed reader can be garbage-collected, which stops its fetchers.
+    """
+
+    def __init__(
+        self, connection: Connection, nearest: bool, record_filter: Filter | None = None, *, endless: bool = False
+    ) -> None:
+        """`nearest` allows follower reads. `endless` keeps `done` false, as a group may assign more partitions."""
+        self.connection = connection
+        self.nearest = nearest
+        self.filter = record_filter
+        self.error: Exception | None = None
+        """The error that ended reading."""
+        self._endless = endless
+        self.fetchers: dict[int, Fetcher] = {}
+        self.skipped_records = 0
+        self.on_partitions: weakref.WeakMethod[Callable[[int], None]] | None = None
+        """Receives the topic's partition count from each response."""
+        self._ready: dict[Fetcher, None] = {}
+        self._wake: anyio.Event | None = None
+        connection.listeners[self] = None
+
+    def on_connect(self) -> None:
+        for fetcher in self.fetchers.values():
+            fetcher.pump()
+
+    def on_disconnect(self) -> None:
+        self.notify()
+
+    def on_chunk(self, fetcher: Fetcher) -> None:
+        self._ready[fetcher] = None
+        self.notify()
+
+    def add(self, topic: PinnedTopic, partition: int, offset: int, stop_at: int | None = None) -> None:
+        fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, offset, self, stop_at)
+        fetcher.pump()
+
+    def partitions_seen(self, count: int) -> None:
+        if self.on_partitions is not None and (callback := self.on_partitions()) is not None:
+            callback(count)
+
+    def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
+        """Skip and count the records that retention removed, resuming at the log start offset."""
+        start = error.start
+        if type(start) is not int or start <= fetcher.position:
+            return None
+        self.skipped_records += start - fetcher.position
+        return start
+
+    def take(self) -> Chunk | None:
+        """Return the next fetched batches, round-robin across partitions. Raises a failed fetcher's error."""
+        if self.error is not None:
+            raise self.error
+        while self._ready:
+            fetcher = next(iter(self._ready))
+            del self._ready[fetcher]
+            chunk = fetcher.take()
+            if chunk is not None:
+                self._ready[fetcher] = None  # move to the back for fairness
+                return chunk
+            if fetcher.error is not None:
+                if isinstance(fetcher.error, NotFound):  # permanent, so later calls must raise too
+                    self.error = fetcher.error
+                raise fetcher.error
+        return None
+
+    @property
+    def done(self) -> bool:
+        """Whether every fetcher has reached its stop offset."""
+        return not self._endless and all(fetcher.done for fetcher in self.fetchers.values())
+
+    def drop(self, partition: int) -> None:
+        """Stop fetching a partition and discard its buffer."""
+        fetcher = self.fetchers.pop(partition, None)
+        if fetcher is not None:
+            fetcher.close()
+            self._ready.pop(fetcher, None)
+
+    def fail(self, error: Exception) -> None:
+        """Make `take` raise `error` from now on."""
+        self.error = error
+        self.notify()
+
+    async def wait(self) -> None:
+        """Wait until `take` may return a chunk. Raises Unavailable or Closed."""
+        error = self.connection.outage_error
+        if error is not None:
+            raise error
+        self._wake = anyio.Event()
+        await self._wake.wait()
+
+    def close(self) -> None:
+        self.connection.listeners.pop(self, None)
+        for fetcher in self.fetchers.values():
+            fetcher.close()
+        self.notify()
+
+    def notify(self) -> None:
+        if self._wake is not None:
+            self._wake.set()
+
+
+class Reader:
+    """An iterator over a topic that commits no offsets: `async for message in topic.read(...)`.
+
+    Messages are ordered within each partition only. With `to_end`, iteration stops at the end offsets seen when
+    reading began. Records that retention removes before they are read are counted in `skipped_records`. To stop
+    early, use `async with` or drop the reader.
+
+    With `nearest`, the connected node serves reads from its own replica if it has one. Such follower reads may
+    lag, but never return records that the leader lacks. With a filter, the broker sends only matching messages.
+
+    A reader of all partitions also reads those added later, from their beginning (except with `to_end`). It raises
+    NotFound if the topic is deleted, even if another topic has taken its name.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        name: str,
+        partitions: Sequence[int] | None,
+        from_: Position | dict[int, Position],
+        to_end: bool,
+        nearest: bool = False,
+        record_filter: Filter | None = None,
+    ) -> None:
+        self._connection = connection
+        self._filter = record_filter
+        self._name = name
+        self._topic = PinnedTopic(connection, name)
+        self._reads_all = partitions is None
+        self._partitions = list(partitions or ())
+        self._from = from_
+        self._to_end = to_end
+        self._nearest = nearest
+        self._fetching: FetcherSet | None = None
+        self._current: Iterator[Received] = iter(())
+        self._slices: Iterator[Iterator[Received]] = iter(())
+        self._stop_at: dict[int, int] = {}
+        self._closed = False
+        self._stopped = False
+
+    @property
+    def skipped_records(self) -> int:
+        """The number of records that retention removed before they were read."""
+        return self._fetching.skipped_records if self._fetching is not None else 0
+
+    async def start(self) -> None:
+        """Resolve the start offsets and begin fetching. Iteration calls this automatically. Raises PlaitError."""
+        if self._fetching is not None:
+            return
+        if self._closed:
+            raise closed_error()
+        count = await self._topic.refresh()
+        if self._reads_all:
+            self._partitions = list(range(count))
+        positions = await self._positions()
+        fetching = self._fetching = FetcherSet(self._connection, self._nearest, self._filter)
+        weakref.finalize(self, self._connection.schedule_cleanup, fetching.close).atexit = False
+        fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
+        for partition, offset in positions.items():
+            fetching.add(self._topic, partition, offset, self._stop_at.get(partition))
+
+    def stop(self) -> None:
+        """End iteration after the current message. Safe to call from a signal handler or any thread.
+
+        A subscription with auto-commit commits that message as the loop ends. A stopped reader cannot restart.
+        """
+        self._stopped = True
+        if self._fetching is not None:
+            self._connection.timers.call_threadsafe(self._fetching.notify)
+
+    async def aclose(self) -> None:
+        """Stop fetching."""
+        self._closed = True
+        self._stop_fetching()
+
+    def _stop_fetching(self) -> None:
+        self._current, self._slices = iter(()), iter(())
+        if self._fetching is not None:
+            self._fetching.close()
+
+    def take_ready(self, limit: int) -> list[Received]:
+        """Return up to `limit` prefetched messages without waiting or advancing the offset to commit."""
+        return list(islice(self._current, limit))
+
+    def mark_delivered(self, message: Received) -> bool:
+        """Mark a message from `take_ready` as delivered. Return False if it is stale and must be skipped."""
+        return True
+
+    def gave(self, message: Received) -> bool:
+        """Compatibility alias of `mark_delivered`."""
+        return self.mark_delivered(message)
+
+    def __aiter__(self) -> Reader:
+        return self
+
+    async def __anext__(self) -> Received:
+        if not self._stopped and not self._connection.closed:
+            for message in self._current:
+                return message
+        while True:
+            await self._next_slice()
+            for message in self._current:
+                return message
+
+    async def __aenter__(self) -> Reader:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self.aclose()
+
+    async def _next_slice(self) -> None:
+        """Wait for more fetched messages and put them in `_current`. Raises StopAsyncIteration at the end."""
+        if self._fetching is None:
+            if self._stopped:
+                raise StopAsyncIteration
+            await self.start()
+            assert self._fetching is not None, "started"
+        await checkpoint()
+        while not self._closed and not self._stopped:
+            self._connection.check_usable()
+            for messages in self._slices:
+                self._current = messages
+                return
+            self._chunk_done()
+            chunk = self._fetching.take()
+            if chunk is not None:
+                self._chunk_taken(chunk)
+                self._slices = chunk.slices(self._stop_at.get(chunk.partition))
+            elif self._fetching.done:
+                break
+            else:
+                await self._fetching.wait()
+        raise StopAsyncIteration
+
+    def _follow_partitions(self, count: int) -> None:
+        """Start reading the partitions that were added to the topic."""
+        if self._reads_all and not self._to_end and not self._closed:
+            for partition in range(len(self._partitions), count):
+                self._partitions.append(partition)
+                self._start_partition(partition, 0)
+
+    def _start_partition(self, partition: int, offset: int) -> None:
+        assert self._fetching is not None, "started"
+        self._fetching.add(self._topic, partition, offset)
+
+    def _chunk_taken(self, chunk: Chunk) -> None:
+        """Subclass hook, called before the messages of a FETCH response are read."""
+
+    def _chunk_done(self) -> None:
+        """Subclass hook, called once the messages of a FETCH response have been read."""
+
+    async def _positions(self) -> dict[int, int]:
+        """Return each partition's start offset and, with `to_end`, record its stop offset."""
+        offsets = {}
+        for partition in self._partitions:
+            position = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
+            located = await locate(self._connection, self._topic, partition, position)
+            offsets[partition] = located.offset
+            if self._to_end:
+                self._stop_at[partition] = located.end
+        return offsets
+
+
+async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:
+    """Resolve a position to an offset, along with the partition's start and end. Raises PlaitError."""
+    start, at_ms = encode_position(position)
+    keyword = "start" if start == "beginning" else "end"
+    at = at_ms if at_ms >= 0 else keyword
+    topic = PinnedTopic(connection, name) if isinstance(name, str) else name
+    located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
+    if type(position) is int:
+        return Located(position, located.start, located.end)
+    return located
+
+
+def encode_position(position: Position) -> tuple[str | int, int]:
+    """Encode a position as (keyword or offset, Unix milliseconds or -1). Raises BadRequest."""
+    if isinstance(position, datetime):
+        if position.tzinfo is None:
+            raise BadRequest(
+                "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
+            )
+        return "beginning", max(0, int(position.timestamp() * 1000))
+    if position in ("beginning", "end") or (type(position) is int and position >= 0):
+        return position, -1
+    raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')

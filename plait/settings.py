@@ -1,3 +1,0 @@
-"""Compatibility alias of `plait.config.settings`."""
-
-from plait.config.settings import *  # noqa: F403

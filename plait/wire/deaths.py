@@ -1,3 +1,0 @@
-"""Compatibility alias of `plait.wire.dead_letters`."""
-
-from plait.wire.dead_letters import *  # noqa: F403
