@@ -83,8 +83,9 @@ class DestinationClient(Protocol):
 class Destination:
     """Publishing and administration methods common to queues and topics."""
 
-    arranged = False
+    group_by_priority = False
     """Whether records may be grouped by priority within a batch."""
+    arranged = group_by_priority  # compatibility alias
 
     def __init__(self, client: DestinationClient, description: Description) -> None:
         self.name = description.name
@@ -122,7 +123,7 @@ class Destination:
         data, key, pairs = encode_message(value, key, headers, delivery)
         if delivery:
             self._ignored.check(delivery)
-        accumulator = self._accumulators.get(self.name, self.partitions, self.arranged)
+        accumulator = self._accumulators.get(self.name, self.partitions, self.group_by_priority)
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()
         if accumulator.is_full:
@@ -153,11 +154,11 @@ class Destination:
         records: Iterable[Encoded]
         if isinstance(messages, Collection):
             self._ignored.check_messages(messages)
-            records, largest_bytes = await encode_all(messages, self.arranged)
+            records, largest_bytes = await encode_all(messages, self.group_by_priority)
             await self._check_size(largest_bytes)
         else:
             records = map(self._encode_streamed, messages)
-        accumulator = self._accumulators.get(self.name, self.partitions, self.arranged)
+        accumulator = self._accumulators.get(self.name, self.partitions, self.group_by_priority)
         batches: dict[OpenBatch, list[int]] = {}  # insertion indexes; other calls may share a batch
         count = 0
         try:
@@ -207,7 +208,7 @@ class Destination:
                 stored=0,
             )
         try:
-            self._accumulators.get(self.name, self.partitions, self.arranged).check_size(size_bytes)
+            self._accumulators.get(self.name, self.partitions, self.group_by_priority).check_size(size_bytes)
         except RecordTooLarge as error:
             error.stored = 0
             raise
@@ -247,7 +248,7 @@ class Destination:
             compression=compression,
             idempotent=idempotent,
             deadline_s=self._connection.deadline_s if deadline_s is None else seconds(deadline_s),
-            group_by_priority=self.arranged,
+            group_by_priority=self.group_by_priority,
         )
         leaders = self._accumulators.leaders
         return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options), self._ignored)

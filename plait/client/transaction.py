@@ -143,7 +143,7 @@ class Transaction:
         detected later raises from `commit`.
         """
         self._check_open()
-        if message.settle_elsewhere():
+        if message.reserve_settlement():
             if message.lease.incarnation != message.lease.tracker.incarnation:
                 self._failure = lease_lost(message.partition, message.offset, "ack")
                 raise self._failure
@@ -279,7 +279,7 @@ class Transaction:
             # A message may be buffered for the whole transaction before its batch is sent.
             deadline_s = self._timeout_s + self._connection.deadline_s
             options = AccumulatorOptions(
-                deadline_s=deadline_s, transaction=(producer_id, epoch), group_by_priority=to.arranged
+                deadline_s=deadline_s, transaction=(producer_id, epoch), group_by_priority=to.group_by_priority
             )
             accumulator = TransactionAccumulator(self._connection, self._leaders, to.name, to.partitions, options)
             accumulator.on_unawaited_error = self._failed

@@ -55,7 +55,7 @@ class Runner:
         self._max_attempts = policy.max_attempts
         self._declared: Declared
         self._stopped = False
-        self._intake = anyio.CancelScope()
+        self._receive_scope = anyio.CancelScope()
         """Covers every wait except that for running handlers."""
         self._released = -1
         self.running = 0
@@ -63,7 +63,7 @@ class Runner:
     def stop(self) -> None:
         """Take no more messages. `run` returns once the running handlers have finished."""
         self._stopped = True
-        self._intake.cancel()
+        self._receive_scope.cancel()
 
     async def run(self) -> None:
         """Consume, and start again after an outage or the deletion of the source. Raises other errors."""
@@ -75,7 +75,7 @@ class Runner:
         delay_s = 0.0
         while not self._stopped:
             try:
-                with anyio.CancelScope() as self._intake:
+                with anyio.CancelScope() as self._receive_scope:
                     await anyio.sleep(delay_s)
                     consumer = await self._open()
                 if not self._stopped:
@@ -111,7 +111,7 @@ class Runner:
         slots = anyio.Semaphore(self._policy.concurrency)
         failure: PlaitError | None = None
         async with consumer, anyio.create_task_group() as handlers:
-            with anyio.CancelScope() as self._intake:
+            with anyio.CancelScope() as self._receive_scope:
                 try:
                     while not self._stopped:
                         await slots.acquire()

@@ -151,7 +151,7 @@ async def _publish_file(destination: Queue | Topic, file: InputFile, options: Op
     started = time.perf_counter()
     welcome = destination._connection.welcome
     rules = RecordRules.from_settings(
-        destination.settings, welcome.limits if welcome else {}, destination.arranged
+        destination.settings, welcome.limits if welcome else {}, destination.group_by_priority
     )
     async with destination.producer(batch_bytes=file.batch_bytes) as producer:
         count = await FilePublisher(producer, rules, file).run()

@@ -231,7 +231,7 @@ class Leased(Received):
         lease_ms = duration_ms("lease_s", lease_s, I31_MAX) or 0
         await self.lease.tracker.extend(self.lease, self._record.offset, lease_ms)
 
-    def settle_elsewhere(self) -> bool:
+    def reserve_settlement(self) -> bool:
         """Reserve the ack or nack for the caller, such as a transaction. Return False if already settled."""
         if self._settled:
             return False
@@ -242,6 +242,7 @@ class Leased(Received):
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = lost_settlement(self.lease, self._record.offset, "ack")
 
+    settle_elsewhere = reserve_settlement  # compatibility alias
     came_back = mark_requeued  # compatibility alias
 
     async def _settle(self, action: str, delay_s: Duration = 0, *, up_to: bool = False, error: str = "") -> None:

@@ -602,7 +602,7 @@ class Consumer:
 
     def release_soon(self, message: Leased) -> None:
         """Requeue an unprocessed message without waiting. This delivery does not count toward `max_deliveries`."""
-        if self._attachment is not None and message.settle_elsewhere():
+        if self._attachment is not None and message.reserve_settlement():
             self._attachment.release(message.lease, message.offset)
 
     def take_ready(self, limit: int) -> list[Leased]:

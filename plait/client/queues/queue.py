@@ -34,7 +34,8 @@ class Backlog:
 class Queue(Destination, Browsable, Receivable):
     """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
 
-    arranged = True
+    group_by_priority = True
+    arranged = group_by_priority  # compatibility alias
 
     def __init__(self, client: DestinationClient, description: Description, replies: Replies) -> None:
         super().__init__(client, description)

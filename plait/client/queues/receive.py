@@ -93,10 +93,12 @@ class ReceivedMessage(Received):
         """Make the lease end `lease_s` seconds from now. Raises LeaseLost."""
         await self._source.extend(self.receipt, lease_s)
 
-    def settle_elsewhere(self) -> bool:
+    def reserve_settlement(self) -> bool:
         """Reserve the ack for a transaction. Return False if a transaction already has."""
         was_free, self._in_transaction = not self._in_transaction, True
         return was_free
+
+    settle_elsewhere = reserve_settlement  # compatibility alias
 
     def mark_requeued(self) -> None:
         """Do nothing after an aborted transaction, because the broker reports the lost lease."""

@@ -22,7 +22,9 @@ ASYNC_ONLY = {"__init__", "__await__", "run"}
 """Construction, and ways to attach a client to an event loop."""
 PLUMBING = {
     *(
+        "group_by_priority",
         "arranged",
+        "reserve_settlement",
         "lease",
         "settle_elsewhere",
         "mark_requeued",
