@@ -30,7 +30,10 @@ MOVED = {
     "plait.client.subscription": "plait.client.topics.subscription",
     "plait.client.topic": "plait.client.topics.topic",
     "plait.settings": "plait.config.settings",
-    "plait.wire.deaths": "plait.wire.dead_letters",
+    "plait.wire.dead_letters": "plait.wire.headers.dead_letters",
+    "plait.wire.deaths": "plait.wire.headers.dead_letters",
+    "plait.wire.delivery": "plait.wire.headers.delivery",
+    "plait.wire.records": "plait.wire.batch.records",
 }
 """Former modules that defined a public class or were named in the documentation."""
 

@@ -226,10 +226,10 @@ def _clean_up(address: str, namespace: str) -> None:
     from plait.client.network.address import parse_addresses
     from plait.client.network.protocol import ConnectionCore, ConnectionEnded, ResponseReceived
     from plait.wire.errors import InUse, NotFound, PlaitError
-    from plait.wire.exchanges import DeleteExchange, ListExchanges
-    from plait.wire.permissions import DeleteNamespace
-    from plait.wire.requests import Delete, ListNames
-    from plait.wire.responses import Listed, Ok, read_result
+    from plait.wire.native.requests.core import Delete, ListNames
+    from plait.wire.native.requests.exchanges import DeleteExchange, ListExchanges
+    from plait.wire.native.requests.permissions import DeleteNamespace
+    from plait.wire.native.responses import Listed, Ok, read_result
 
     core: ConnectionCore[str] = ConnectionCore("pytest", namespace)
     [target] = parse_addresses(address)

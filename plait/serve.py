@@ -559,7 +559,7 @@ def _announce(settings: Settings, node: Node, addresses: Mapping[str, str], cons
     import structlog
 
     from plait.version import __version__
-    from plait.wire import checks
+    from plait.wire.batch import checks
 
     build = "pure Python" if checks.__file__.endswith(".py") else "compiled"
     data = os.path.abspath(settings.data)

@@ -14,9 +14,9 @@ from msgspec import msgpack
 
 from cluster.catalogue.topics import Topics
 from cluster.model.key_commands import ChangeKeys, conditions_hold, new_deadline, stored_deadline
-from plait.wire.backup import STRINGS_TOPIC as STRINGS_TOPIC
 from plait.wire.errors import BadRequest, LimitReached, NotFound, OutcomeUnknown, StaleGeneration, WrongKind
 from plait.wire.names import ESCAPE
+from plait.wire.native.requests.backup import STRINGS_TOPIC as STRINGS_TOPIC
 
 VALUE_BYTES_MAX = 256 * 1_024
 STRINGS_BYTES_MAX = 32 * 1_048_576

@@ -23,8 +23,8 @@ from cluster.model.topic_settings import (
     settings_to_mapping,
     settings_to_store,
 )
-from plait.wire.backup import is_restore_marker
 from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
+from plait.wire.native.requests.backup import is_restore_marker
 
 TOPICS_MAX = 100_000
 """Maximum topics and queues per cluster."""

@@ -19,7 +19,7 @@ from cluster.exchanges.matchers import MATCH, MATCHERS, MATCHES
 from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.field_tables import Arguments, check_short_text, encode_arguments
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
-from plait.wire.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
+from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 
 PARITY_SCALE = 4
 """The factor on the cluster's limits of exchanges, bindings and their attributes from PARITY_FEATURE on."""

@@ -11,7 +11,7 @@ from itertools import takewhile
 import msgspec
 from msgspec.structs import replace
 
-from plait.wire.dead_letters import PREFIX, Headers, read_deaths
+from plait.wire.headers.dead_letters import PREFIX, Headers, read_deaths
 
 COUNTS = PREFIX + "counts"
 COUNTS_BYTES_MAX = 16_384

@@ -11,7 +11,7 @@ import re
 from cluster.model.features import FIRST_FEATURE
 from plait.wire.errors import NameInvalid
 from plait.wire.names import NAME_BYTES_MAX
-from plait.wire.pinning import parse_pinned
+from plait.wire.native.pinning import parse_pinned
 
 TEXT_NAMES_FEATURE = 6
 """The first feature level with names beyond 200 ASCII letters, digits, '.', '_' and '-'."""

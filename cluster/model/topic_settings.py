@@ -20,8 +20,8 @@ from cluster.model.features import (
     PARITY_FEATURE,
 )
 from cluster.model.names import check_queue_name
-from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import NameInvalid, SettingInvalid
+from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 

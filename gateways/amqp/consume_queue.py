@@ -15,9 +15,9 @@ from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
 from gateways.amqp.queues import locked
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
+from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from plait.wire.queue_arguments import ATTRIBUTE_PREFIX
-from plait.wire.records import Record, iterate_run
 from replication.runtime.promise import Promise, all_of
 
 WRITE_BYTES = 64 * 1024

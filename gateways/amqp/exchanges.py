@@ -14,7 +14,7 @@ from gateways.amqp.message import plain_value
 from gateways.amqp.queues import locked
 from node.broker import BindingInfo, ExchangeInfo
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NameInvalid, NotFound
-from plait.wire.exchanges import ALTERNATE_EXCHANGE
+from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE
 
 _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MATCHING}
 """RabbitMQ's names for the exchange fields that can differ."""

@@ -17,11 +17,10 @@ from gateways.amqp.deaths import death_headers
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.properties import Properties, decode_properties, encode_properties, with_headers
 from gateways.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
-from plait.wire import delivery
 from plait.wire.batch import Record, packed_headers, read_headers
-from plait.wire.extra_routing_keys import BCC, CC, keys_header
+from plait.wire.headers import delivery
+from plait.wire.headers.routing import BCC, CC, EXCHANGE, ROUTING_KEY, keys_header
 from plait.wire.queue_arguments import AMQP_PRIORITY
-from plait.wire.routing import EXCHANGE, ROUTING_KEY
 
 PROPERTIES = "amqp.properties"
 KEY = "plait.key"

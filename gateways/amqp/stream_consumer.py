@@ -21,7 +21,7 @@ from gateways.amqp.tables import Timestamp
 from node.broker import QueueStatus
 from plait.wire.batch import Record, checked_records, read_header, sections
 from plait.wire.errors import NotFound, OffsetOutOfRange, PermissionDenied, PlaitError
-from plait.wire.pinning import PinnedName
+from plait.wire.native.pinning import PinnedName
 from plait.wire.queue_arguments import interval_ms
 
 FETCH_BYTES = 256 * 1024

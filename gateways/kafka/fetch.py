@@ -12,8 +12,8 @@ from gateways.kafka.topics import Topics
 from node.broker import Fetched, FetchOptions, PartitionFetch
 from plait.wire import Buffer
 from plait.wire.batch import BatchBuilder, checksum, read_header
+from plait.wire.batch.header import CONTROL, CRC_START, START, TRANSACTIONAL, assigned
 from plait.wire.errors import PlaitError
-from plait.wire.header import CONTROL, CRC_START, START, TRANSACTIONAL, assigned
 
 FIRST_VERSION_WITH_IDS = 13
 

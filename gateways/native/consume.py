@@ -11,14 +11,16 @@ from typing import Any
 from gateways.native.context import SessionContext
 from gateways.native.limits import FRAME_BYTES_MARGIN
 from node.broker import Attachment, ConsumerOptions, Settled
-from plait.wire import Buffer, requests, responses
+from plait.wire import Buffer
 from plait.wire.batch import RecordRun, positions
-from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, Unavailable
-from plait.wire.fields import boolean, integer
-from plait.wire.kinds import PRIORITY_MAX
-from plait.wire.queue_admin import Claim
-from plait.wire.responses import DELIVER_RUNS_MAX, Delivered, Leased
+from plait.wire.native import responses
+from plait.wire.native.declaration import Request
+from plait.wire.native.features import PRIORITY_MAX
+from plait.wire.native.fields import boolean, integer
+from plait.wire.native.requests import core
+from plait.wire.native.requests.queue_admin import Claim
+from plait.wire.native.responses import DELIVER_RUNS_MAX, Delivered, Leased
 from replication.runtime.promise import Promise
 
 DELIVER_BYTES = 1024 * 1024
@@ -89,7 +91,7 @@ class SessionConsumers:
         self._stalled: dict[_Consumer, Attachment] = {}
         self.paused = False
 
-    def consume(self, request: requests.Consume) -> None:
+    def consume(self, request: core.Consume) -> None:
         """Attach a new consumer, then reply. Raises BadRequest or LimitReached."""
         limits = self._session.limits
         if request.tag in self._by_tag:
@@ -118,7 +120,7 @@ class SessionConsumers:
         promise.then(consumer.attached)
         session.reply_empty(request.correlation, promise)
 
-    def settle(self, request: requests.Settle) -> None:
+    def settle(self, request: core.Settle) -> None:
         """Acknowledge, requeue or reject delivered records, or extend their leases. Raises NotFound."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
@@ -133,7 +135,7 @@ class SessionConsumers:
         promise = attachment.settle(request.partition, request.action, request.span_ms, items, request.error)
         self._session.reply_with(correlation, promise, settled)
 
-    def flow(self, request: requests.Flow) -> None:
+    def flow(self, request: core.Flow) -> None:
         """Pause or resume deliveries of further records to a consumer. Raises NotFound for an unknown tag."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
@@ -164,7 +166,7 @@ class SessionConsumers:
         self._session.reply_with(request.correlation, claimed, encode)
         consumer.promise.then(attached)
 
-    def cancel(self, request: requests.Cancel) -> None:
+    def cancel(self, request: core.Cancel) -> None:
         """End a consumer, and reply once its leases are requeued. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
@@ -214,9 +216,7 @@ class SessionConsumers:
     def on_request(self, request: Request) -> None:
         """Resume consumers that were paused after a lease timeout, if `request` shows that they are alive."""
         for consumer in list(self._stalled) if self._stalled else ():
-            if not consumer.probe or (
-                isinstance(request, requests.Settle | Claim) and request.tag == consumer.tag
-            ):
+            if not consumer.probe or (isinstance(request, core.Settle | Claim) and request.tag == consumer.tag):
                 self._stalled.pop(consumer).alive()
 
     def forget(self, consumer: _Consumer) -> None:

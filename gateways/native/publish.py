@@ -13,8 +13,9 @@ from typing import Any
 
 from gateways.native.context import SessionContext
 from node.broker import Published
-from plait.wire import Buffer, responses
+from plait.wire import Buffer
 from plait.wire.errors import PlaitError
+from plait.wire.native import responses
 from replication.runtime.promise import Promise, rejected
 
 RESPONSE_QUEUES_KEPT = 1_024

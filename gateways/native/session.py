@@ -19,12 +19,13 @@ from gateways.native.limits import FRAME_BYTES_MARGIN, LOGIN_BYTES_MAX, GatewayL
 from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
 from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker, BrokerSession
-from plait.wire import Buffer, responses
+from plait.wire import Buffer
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
-from plait.wire.frames import FrameReader
-from plait.wire.layouts import correlation_of, parse_request
-from plait.wire.requests import Hello
-from plait.wire.users import Authenticate
+from plait.wire.native import responses
+from plait.wire.native.frames import FrameReader
+from plait.wire.native.parser import correlation_of, parse_request
+from plait.wire.native.requests.core import Hello
+from plait.wire.native.requests.users import Authenticate
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")

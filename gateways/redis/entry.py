@@ -14,10 +14,10 @@ from msgspec import DecodeError, msgpack
 from gateways.redis.replies import Reply
 from gateways.redis.stream_ids import format_id
 from node.broker.redis.streams import StreamEntry
-from plait.wire import dead_letters
+from plait.wire.batch.records import read_headers
+from plait.wire.batch.varint import varint
 from plait.wire.errors import BatchInvalid
-from plait.wire.records import read_headers
-from plait.wire.varint import varint
+from plait.wire.headers import dead_letters
 
 BODY_FIELD = b"data"
 BODY_FIELDS = (BODY_FIELD, b"__data__")

@@ -10,7 +10,7 @@ from gateways.sqs.errors import AwsError
 from gateways.sqs.message import DEDUP_ID, MESSAGE_ID
 from gateways.sqs.queue import SqsQueue
 from node.broker.access.session import BrokerSession
-from plait.wire import delivery
+from plait.wire.headers import delivery
 
 _ID = re.compile("[!-~]{1,128}")
 _TAG_DIGITS = 8

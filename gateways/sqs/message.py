@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from plait.wire import delivery
 from plait.wire.batch import Record
+from plait.wire.headers import delivery
 
 MESSAGE_ID = "sqs.id"
 SENDER = "sqs.sender"

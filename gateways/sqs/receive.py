@@ -20,8 +20,8 @@ from gateways.sqs.request import Handlers, QueueParams, Request, Result
 from gateways.sqs.topics import check_can_receive
 from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settled
 from plait.wire.batch import Record, iterate_run
-from plait.wire.dead_letters import read_deaths
 from plait.wire.errors import Closed, PlaitError
+from plait.wire.headers.dead_letters import read_deaths
 from replication.runtime.promise import Promise
 
 MESSAGES_MAX = 10

@@ -44,9 +44,9 @@ from node.groups.command_replica import CommandReplica
 from node.groups.leader_hints import LeaderHints
 from node.metadata.copier import CatalogueCopier
 from node.metadata.rpc import CatalogueRpc
-from plait.wire.backup import is_restore_marker
 from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
-from plait.wire.pinning import parse_pinned
+from plait.wire.native.pinning import parse_pinned
+from plait.wire.native.requests.backup import is_restore_marker
 from replication.machine.interface import RestoreCallback
 from replication.peers.join import Join
 from replication.peers.peers import Peers

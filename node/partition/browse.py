@@ -35,9 +35,9 @@ from node.records.entries import read_envelope
 from node.records.filtering import matcher_of
 from node.state.machine import PartitionState
 from plait.wire.batch import RecordRun, iterate_run
-from plait.wire.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, StorageDamaged
 from plait.wire.filters import Filter
+from plait.wire.native.requests.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog

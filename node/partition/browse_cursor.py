@@ -21,7 +21,7 @@ from node.delivery.record_state import (
 )
 from node.delivery.subscription import SharedSubscription
 from plait.wire.batch import Record, RecordRun
-from plait.wire.delivery import PRIORITY_MAX
+from plait.wire.headers.delivery import PRIORITY_MAX
 
 PAGE_BYTES = 1 << 20
 """Message bytes at which a page is full. The last message may exceed the limit."""

@@ -21,8 +21,8 @@ from node.partition.dead_letter_mover import SendBatch
 from node.partition.discard_log import DiscardLog
 from node.records.validation import BatchValidator
 from node.state.routed_dead_letters import Route
-from plait.wire.dead_letters import Headers
 from plait.wire.errors import Unavailable
+from plait.wire.headers.dead_letters import Headers
 from plait.wire.queue_arguments import dead_letters_at_most_once
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, ActorTasks, Host

@@ -13,7 +13,7 @@ from node.records.entries import batch_of
 from node.records.export_pages import SubscriptionOrigin
 from node.state.dead_letter_outbox import GROUP_BITS, OUTBOX_PRODUCERS, is_outbox_of_queue, subscription_of
 from plait.wire import Buffer
-from plait.wire.header import HEADER, checksum, read_header
+from plait.wire.batch.header import HEADER, checksum, read_header
 
 _UNKNOWN_SUBSCRIPTION = OUTBOX_PRODUCERS + (1 << GROUP_BITS)
 """A producer id with a subscription id that the catalogue never assigns, and no Raft group."""

@@ -6,11 +6,10 @@ from collections.abc import Mapping
 
 from cluster.model.dead_letter_counts import DeathCount, counted, read_counts
 from node.state.routed_dead_letters import Route
-from plait.wire.dead_letters import Headers
-from plait.wire.delivery import TTL
-from plait.wire.extra_routing_keys import BCC, CC, read_keys
+from plait.wire.headers.dead_letters import Headers
+from plait.wire.headers.delivery import TTL
+from plait.wire.headers.routing import BCC, CC, EXCHANGE, ROUTING_KEY, read_keys
 from plait.wire.names import NAME_BYTES_MAX
-from plait.wire.routing import EXCHANGE, ROUTING_KEY
 
 
 def routing_keys(headers: Headers, route: Route) -> list[str]:

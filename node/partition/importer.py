@@ -19,8 +19,8 @@ from node.state.handlers import imports
 from node.state.handlers.imports import decoder_of
 from node.state.machine import PartitionState
 from plait.wire import Buffer
+from plait.wire.batch.header import assign
 from plait.wire.errors import BadRequest, Overloaded, PlaitError
-from plait.wire.header import assign
 from replication.machine.interface import Proposal, Role, RoleChange
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.promise import Promise

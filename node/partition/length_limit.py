@@ -35,13 +35,13 @@ from node.structures.ranges import Range, extend, normalize, subtract
 from node.structures.ranges import count as count_offsets
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchHeader, decompress_body
+from plait.wire.batch.records import records_of
 from plait.wire.queue_arguments import (
     ATTRIBUTE_PREFIX,
     is_quorum,
     keeps_unroutable_dead_letters,
     rejects_to_dead_letters,
 )
-from plait.wire.records import records_of
 from replication.runtime.environment import Buffer
 
 MEASURED_RECORDS_MAX = 1_000

@@ -44,8 +44,8 @@ from node.state.handlers import queues
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned, read_header
+from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, OutcomeUnknown, Overloaded, PlaitError
-from plait.wire.header import with_max_timestamp
 from replication.machine.interface import Proposal
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise

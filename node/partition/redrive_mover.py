@@ -30,10 +30,10 @@ from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
 from node.structures.ranges import Range, extend
 from plait.wire.batch import Record, iterate_run
-from plait.wire.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
+from plait.wire.batch.priority import partitioning_key
 from plait.wire.errors import NotFound, Overloaded, PlaitError
+from plait.wire.headers.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
 from plait.wire.partitioning import partition_for_key
-from plait.wire.priority_batch import partitioning_key
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 

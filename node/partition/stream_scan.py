@@ -16,8 +16,8 @@ from node.records.decompress import decode_in_thread, decode_inline
 from node.records.stream_ids import BatchIds, StreamEntry
 from node.state.machine import PartitionState
 from node.state.stream import StreamState
+from plait.wire.batch.records import iterate_run
 from plait.wire.errors import StorageDamaged
-from plait.wire.records import iterate_run
 from replication.machine.interface import Entry
 from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog

@@ -16,9 +16,9 @@ from operator import attrgetter
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.records.entries import batch_of
 from plait.wire.batch import BatchHeader, RecordRun, positions, read_header, run_of, sections
+from plait.wire.batch.records import Section
+from plait.wire.batch.sparse import has_gaps, offset_deltas
 from plait.wire.errors import BatchInvalid, StorageDamaged, Unavailable
-from plait.wire.records import Section
-from plait.wire.sparse_batch import has_gaps, offset_deltas
 from replication.machine.interface import Entry
 from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog

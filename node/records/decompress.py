@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from plait.wire.batch.records import DECOMPRESSED_BYTES_MAX
 from plait.wire.errors import BatchInvalid
-from plait.wire.records import DECOMPRESSED_BYTES_MAX
 from replication.runtime.environment import Tasks
 
 T = TypeVar("T")

@@ -16,8 +16,8 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
-from plait.wire.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
 from plait.wire.errors import BadRequest
+from plait.wire.headers.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
 from plait.wire.queue_arguments import AMQP_PRIORITY, priority_level, scaled_priority_level
 from replication.runtime.environment import Buffer
 

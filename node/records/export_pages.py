@@ -13,8 +13,8 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from node.records.entries import batch_of, read_envelope
 from plait.wire import Buffer
+from plait.wire.batch.header import checksum, read_header
 from plait.wire.errors import BadRequest, BatchInvalid
-from plait.wire.header import checksum, read_header
 from replication.machine.interface import NewerVersion
 
 PAGE_FORMAT = 1

@@ -16,11 +16,11 @@ from fastcrc import crc32
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.structures.ranges import Range, extend
 from plait.wire.batch import BatchHeader, as_bytes, checked_records, positions, read_header
+from plait.wire.batch.header import COVERED, HEADER_BYTES, LENGTH_END, START
+from plait.wire.batch.records import Section, sections
+from plait.wire.batch.sparse import retain_records
 from plait.wire.errors import BatchInvalid
 from plait.wire.filters import Filter, Matcher
-from plait.wire.header import COVERED, HEADER_BYTES, LENGTH_END, START
-from plait.wire.records import Section, sections
-from plait.wire.sparse_batch import retain_records
 from replication.runtime.environment import Buffer, Tasks
 
 T = TypeVar("T")

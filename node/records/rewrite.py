@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.entries import KIND_BATCH, batch_of
+from plait.wire.batch.sparse import retain_records
 from plait.wire.errors import BatchInvalid
-from plait.wire.sparse_batch import retain_records
 from replication.machine.interface import Entry, Range
 from replication.storage.ranges import overlaps
 

@@ -28,10 +28,10 @@ from plait.wire.batch import (
     checked_records,
     sections,
 )
-from plait.wire.checks import BATCH_HEADERS_MAX, NO_KEY, TIMESTAMP_MS_MAX
-from plait.wire.compression import zstd_window_bytes
+from plait.wire.batch.checks import BATCH_HEADERS_MAX, NO_KEY, TIMESTAMP_MS_MAX
+from plait.wire.batch.compression import zstd_window_bytes
+from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
-from plait.wire.header import with_max_timestamp
 from replication.runtime.environment import Buffer, Tasks
 from replication.runtime.promise import Promise, rejected
 

@@ -14,7 +14,7 @@ from node.rpc.base import (
 )
 from node.rpc.encodings import HEADER
 from node.state.handlers import lease_expiry
-from plait.wire.frames import decode_plain, encode_plain
+from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise
 

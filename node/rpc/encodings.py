@@ -8,7 +8,7 @@ from typing import Any, Literal
 import cbor2
 from msgspec import msgpack
 
-from plait.wire.frames import decode_plain, encode_plain
+from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 
 

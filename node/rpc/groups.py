@@ -16,7 +16,7 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
-from plait.wire.frames import decode_plain, encode_plain
+from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise
 

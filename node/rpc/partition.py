@@ -27,7 +27,7 @@ from node.rpc.base import (
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
 from node.state.handlers import queues
 from plait.wire.errors import StorageDamaged, Unavailable
-from plait.wire.frames import decode_plain, encode_plain
+from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise

@@ -21,10 +21,10 @@ from node.delivery.record_state import OVERFLOW, REASONS, DeadLetterRange, Recor
 from node.records.cache import RecordCache
 from node.state.routed_dead_letters import OutboxEntry, RoutedDeadLetters
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
-from plait.wire.checks import TIMESTAMP_MS_MAX
-from plait.wire.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_error, unseen_deaths
-from plait.wire.delivery import ONCE, read_delivery
+from plait.wire.batch.checks import TIMESTAMP_MS_MAX
 from plait.wire.errors import BadRequest, BatchInvalid
+from plait.wire.headers.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_error, unseen_deaths
+from plait.wire.headers.delivery import ONCE, read_delivery
 from replication.machine.interface import Range
 from replication.runtime.empty_deque import EMPTY_DEQUE
 

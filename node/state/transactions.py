@@ -24,8 +24,8 @@ from node.delivery.subscription import Settled, SharedSubscription
 from node.state.dedup import DedupTable
 from node.structures.packed_ranges import PackedRanges
 from node.structures.ranges import normalize
+from plait.wire.batch.header import BatchHeader
 from plait.wire.errors import BadRequest, LimitReached, Overloaded, PlaitError, ProducerFenced, TransactionAborted
-from plait.wire.header import BatchHeader
 from replication.machine.interface import STEP_ITEMS, Steps, gather_steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 

@@ -48,10 +48,7 @@ from plait.client.users import (
     set_password,
 )
 from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
-from plait.wire.exchanges import DeclareExchange, DescribeExchange, ListExchanges
-from plait.wire.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
-from plait.wire.queue_admin import Diagnose
-from plait.wire.requests import (
+from plait.wire.native.requests.core import (
     Change,
     ChangeClusterSettings,
     ChangeNode,
@@ -64,9 +61,12 @@ from plait.wire.requests import (
     Groups,
     Resize,
 )
-from plait.wire.responses import Described, Empty, Listed
-from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
-from plait.wire.users import DeleteUser, ListUsers, SetAdministrator
+from plait.wire.native.requests.exchanges import DeclareExchange, DescribeExchange, ListExchanges
+from plait.wire.native.requests.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
+from plait.wire.native.requests.queue_admin import Diagnose
+from plait.wire.native.requests.transactions import DescribeTransaction, EndTransaction, Transactions
+from plait.wire.native.requests.users import DeleteUser, ListUsers, SetAdministrator
+from plait.wire.native.responses import Described, Empty, Listed
 
 DEADLINE_S = 30.0
 """Default request timeout, including reconnects and retries."""

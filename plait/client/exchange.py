@@ -11,9 +11,9 @@ from plait.client.messages.types import Headers, encode_message
 from plait.client.messages.values import Text, Value
 from plait.client.network.connection import Connection
 from plait.wire.batch import MAX_BATCH_BYTES, packed_headers
-from plait.wire.checks import too_large
-from plait.wire.exchanges import Bind, DeleteExchange, ListBindings, PublishToExchange, Unbind
-from plait.wire.responses import Described, Empty, Listed
+from plait.wire.batch.checks import too_large
+from plait.wire.native.requests.exchanges import Bind, DeleteExchange, ListBindings, PublishToExchange, Unbind
+from plait.wire.native.responses import Described, Empty, Listed
 
 ExchangeType = Literal["direct", "fanout", "topic", "headers", "x-delayed-message"]
 

@@ -35,17 +35,17 @@ from plait.wire.errors import (
     ProducerFenced,
     TransactionAborted,
 )
-from plait.wire.kinds import TAKE_RANGES_MAX
-from plait.wire.partitioning import partition_for_key
-from plait.wire.requests import Commit, MemberCommit
-from plait.wire.responses import Described, Empty, ProducerCreated, Settled
-from plait.wire.transactions import (
+from plait.wire.native.features import TAKE_RANGES_MAX
+from plait.wire.native.requests.core import Commit, MemberCommit
+from plait.wire.native.requests.transactions import (
     BeginTransaction,
     CommitInTransaction,
     EndTransaction,
     JoinTransaction,
     TakeInTransaction,
 )
+from plait.wire.native.responses import Described, Empty, ProducerCreated, Settled
+from plait.wire.partitioning import partition_for_key
 
 TRANSACTION_S = 20.0
 """Default timeout after which the broker aborts an uncommitted transaction."""

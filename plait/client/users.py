@@ -16,10 +16,16 @@ import anyio
 
 from plait.client.network.connection import Connection
 from plait.wire.errors import BadRequest
+from plait.wire.native.requests.permissions import GrantPermissions, RevokePermissions
+from plait.wire.native.requests.users import (
+    CreateAccessKey,
+    CreateUser,
+    DeleteAccessKey,
+    ListAccessKeys,
+    SetPassword,
+)
+from plait.wire.native.responses import Empty, Listed
 from plait.wire.passwords import SALT_BYTES, hash_password
-from plait.wire.permissions import GrantPermissions, RevokePermissions
-from plait.wire.responses import Empty, Listed
-from plait.wire.users import CreateAccessKey, CreateUser, DeleteAccessKey, ListAccessKeys, SetPassword
 
 KEY_ID_PREFIX = "PLAK"
 Patterns = str | Sequence[str]

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from plait.wire.batch.records import Record
+from plait.wire.batch.varint import varint
 from plait.wire.errors import BatchInvalid, SettingInvalid
-from plait.wire.records import Record
-from plait.wire.varint import varint
 
 HEADERS_MAX = 8
 HEADER_BYTES_MAX = 256

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import SettingInvalid
+from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 
 ATTRIBUTE_PREFIX = "amqp."

@@ -18,8 +18,8 @@ from plait.client.client import Client, Queue, connect
 from plait.client.runtime.durations import Duration, seconds
 from plait.client.topics.reader import Position
 from plait.wire.errors import InUse, PlaitError, SettingInvalid, Unavailable
-from plait.wire.fields import I31_MAX
 from plait.wire.filters import Filter
+from plait.wire.native.fields import I31_MAX
 from plait.worker.handler import Handler
 from plait.worker.runner import Policy, Runner, logger
 from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name

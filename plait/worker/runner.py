@@ -18,8 +18,8 @@ from plait.client.messages.values import JSON
 from plait.client.queues.consumer import Consumer
 from plait.client.queues.replies import error_reply
 from plait.client.runtime.backoff import Backoff
-from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import BadRequest, LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
+from plait.wire.headers.dead_letters import shorten_error
 from plait.worker.handler import Handler, Reject
 from plait.worker.messages import HandlerMessage, Refusal
 from plait.worker.sources import Declared, QueueSource, Source

@@ -22,7 +22,7 @@ from functools import lru_cache
 from random import Random
 from typing import Any
 
-from plait.wire.frames import encode_plain
+from plait.wire.native.frames import encode_plain
 from replication.peers.protocol import Refusal
 
 NONCE = "nonce"

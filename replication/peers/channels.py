@@ -24,7 +24,7 @@ from plait.wire.errors import (
     Unavailable,
     from_wire,
 )
-from plait.wire.frames import decode_plain, encode_plain
+from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.protocol import NUMBER_MAX
 from replication.peers.settings import PeerSettings
 from replication.runtime.environment import Buffer

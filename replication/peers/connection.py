@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from plait.wire.errors import BadRequest
-from plait.wire.frames import FrameReader
+from plait.wire.native.frames import FrameReader
 from replication.peers.auth import Authenticator
 from replication.peers.protocol import HandshakeReader, Refusal, RemoteRefusal, encode_handshake
 from replication.runtime.environment import Buffer, Environment, Stream

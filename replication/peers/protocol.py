@@ -8,7 +8,7 @@
 The third step keeps the acceptor from replacing a connection with one that the dialer has abandoned. It also lets
 both sides authenticate against a fresh nonce (see auth.py).
 
-    frame  = length u32 | header length u16 | header: CBOR array | payload      (plait/wire/frames.py)
+    frame  = length u32 | header length u16 | header: CBOR array | payload      (plait/wire/native/frames.py)
     sealed = header [kind, size of fields]; payload: crc32c u32 | fields: CBOR array | raw bytes
 
 The checksum covers kind, size, fields and raw bytes, since a corrupt commit index is as harmful as corrupt data.
@@ -25,7 +25,7 @@ from typing import Any
 import cbor2
 
 from plait.wire.errors import BadRequest
-from plait.wire.frames import FrameReader, decode_plain, encode_frame, encode_plain
+from plait.wire.native.frames import FrameReader, decode_plain, encode_frame, encode_plain
 from replication.peers.incarnations import Incarnation, decode_history, encode_history
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer

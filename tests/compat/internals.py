@@ -16,8 +16,8 @@ from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import Pending, Rules
 from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
-from plait.wire.frames import FrameReader
-from plait.wire.layouts import REQUESTS
+from plait.wire.native.frames import FrameReader
+from plait.wire.native.parser import REQUESTS
 from replication.peers import codec, protocol
 
 FEATURES = features.FEATURES

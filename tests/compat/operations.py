@@ -14,7 +14,7 @@ from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
 from node.state.handlers.table import declaration_of
 from plait.wire.errors import BadRequest
-from plait.wire.layouts import parse_request
+from plait.wire.native.parser import parse_request
 
 
 def plain(value):

@@ -8,11 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.broker import GroupAssignment, GroupSummary, PendingPage
-from plait.wire import browse, layouts, responses
-from plait.wire.declaration import Request
 from plait.wire.errors import NotFound, Overloaded
-from plait.wire.frames import encode_frame
-from plait.wire.requests import (
+from plait.wire.native import parser, responses
+from plait.wire.native.declaration import Request
+from plait.wire.native.frames import encode_frame
+from plait.wire.native.requests import browse
+from plait.wire.native.requests.core import (
     Cancel,
     ChangeClusterSettings,
     ChangeNode,
@@ -35,7 +36,7 @@ from plait.wire.requests import (
     Settle,
     Subscriptions,
 )
-from plait.wire.responses import ConsumerGone, Deliver, Failed, Ok, Welcome
+from plait.wire.native.responses import ConsumerGone, Deliver, Failed, Ok, Welcome
 from tests.unit.gateways.native.scripted import (
     Fetched,
     Located,
@@ -86,7 +87,7 @@ PLAIN = st.recursive(
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(), inner, max_size=3),
     max_leaves=8,
 )
-HEADS = st.tuples(st.sampled_from([*layouts.REQUESTS, 0, 2, 3, 4, 31, 99]), PLAIN | CORRELATIONS).flatmap(
+HEADS = st.tuples(st.sampled_from([*parser.REQUESTS, 0, 2, 3, 4, 31, 99]), PLAIN | CORRELATIONS).flatmap(
     lambda start: st.lists(PLAIN | NAMES | TAGS, max_size=7).map(lambda rest: [*start, *rest])
 )
 SMALL = {

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
-from plait.wire.frames import FrameReader, encode_frame, encode_plain
+from plait.wire.native.frames import FrameReader, encode_frame, encode_plain
 from replication.machine.interface import Entry
 from replication.peers.auth import ACCEPTOR, DIALER, Authenticator, ClusterKey
 from replication.peers.channels import Channels, Response

@@ -21,13 +21,13 @@ from plait.wire.batch import (
     split,
     validate,
 )
-from plait.wire.compression import compress, decompress
+from plait.wire.batch.compression import compress, decompress
+from plait.wire.batch.header import CRC_START
+from plait.wire.batch.records import read_headers
 from plait.wire.errors import BadRequest, BatchInvalid, RecordTooLarge
-from plait.wire.frames import FrameReader, encode_frame
-from plait.wire.header import CRC_START
-from plait.wire.layouts import REQUESTS, parse_request
-from plait.wire.records import read_headers
-from plait.wire.responses import parse_response
+from plait.wire.native.frames import FrameReader, encode_frame
+from plait.wire.native.parser import REQUESTS, parse_request
+from plait.wire.native.responses import parse_response
 
 MAX_BYTES = 1 << 16
 LIMITS = BatchLimits(max_record_bytes=100, max_batch_bytes=4096)

@@ -14,8 +14,8 @@ import trio
 from plait.client.client import Client, Queue
 from plait.client.messages.types import Leased, Received
 from plait.client.queues.consumer import Consumer
-from plait.wire.delivery import Delivery
 from plait.wire.errors import LeaseLost, PlaitError
+from plait.wire.headers.delivery import Delivery
 from tests.history.ledger import ACKNOWLEDGED, Book
 from tests.history.programs import LOOK_S, Mix, Program, as_it_is
 

@@ -13,8 +13,9 @@ from scramp import ScramClient
 import plait
 from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, environment
 from plait.client.network import login
-from plait.wire import requests, responses, users
-from plait.wire.frames import FrameReader, encode_frame
+from plait.wire.native import responses
+from plait.wire.native.frames import FrameReader, encode_frame
+from plait.wire.native.requests import core, users
 from tests.integration.clusters import free_port
 from tests.integration.forked_cli import run_cli
 
@@ -90,7 +91,7 @@ class Raw:
 
     def challenge(self, user, password):
         self.scram = ScramClient(["SCRAM-SHA-256"], user, password)
-        [first] = self.ask(requests.Hello(1, options={"scram": self.scram.get_client_first()})).fields
+        [first] = self.ask(core.Hello(1, options={"scram": self.scram.get_client_first()})).fields
         self.scram.set_server_first(first)
         return first
 
@@ -156,10 +157,10 @@ def test_failed_logins_are_limited_and_counted_without_locking_out_others(broker
 
 def test_nothing_is_served_before_the_login(broker):
     with Raw(broker) as raw:
-        assert "upgrade the client" in raw.ask(requests.Hello(1)).message
+        assert "upgrade the client" in raw.ask(core.Hello(1)).message
     with Raw(broker) as raw:
-        assert "client-first" in raw.ask(requests.Hello(1, options={"scram": "nonsense"})).message
-    for request in (users.ListUsers(2), requests.Hello(2), users.Authenticate(2, "c=biws")):
+        assert "client-first" in raw.ask(core.Hello(1, options={"scram": "nonsense"})).message
+    for request in (users.ListUsers(2), core.Hello(2), users.Authenticate(2, "c=biws")):
         with Raw(broker) as raw:
             raw.challenge("admin", ADMIN["password"])
             assert raw.ask(request).correlation == 0
@@ -266,7 +267,7 @@ def test_one_node_turns_authentication_on_for_the_cluster(tmp_path):
         for node in nodes:
             node.wait_ready()
         anonymous = stack.enter_context(Raw(nodes[1]))
-        assert isinstance(anonymous.ask(requests.Hello(1)), responses.Welcome)
+        assert isinstance(anonymous.ask(core.Hello(1)), responses.Welcome)
         prepared = stack.enter_context(plait.blocking.connect(nodes[2].address, **ADMIN))
         queue = prepared.queue("spread", partitions=3)
 

@@ -15,9 +15,10 @@ import trio
 
 import plait
 from plait.config.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
-from plait.wire import requests, responses
 from plait.wire.addresses import split_address
-from plait.wire.kinds import OPTION_HEARTBEAT
+from plait.wire.native import responses
+from plait.wire.native.features import OPTION_HEARTBEAT
+from plait.wire.native.requests import core
 from replication.runtime.poller import Poller
 from replication.runtime.real import KEEPALIVE_IDLE_S, RealNetwork
 from replication.storage.segment_files import OPEN_FILES_MAX
@@ -79,8 +80,8 @@ async def test_silent_exclusive_consumer_frees_its_queue(tmp_path: Path) -> None
         async with await trio.open_tcp_stream(*split_address(ready["native"])) as stream:
             silent = RawClient(stream)
             await silent.send(
-                requests.Hello(1, options={OPTION_HEARTBEAT: True}),
-                requests.Consume(2, 1, "jobs", "", 1, 1_000, {"exclusive": True}),
+                core.Hello(1, options={OPTION_HEARTBEAT: True}),
+                core.Consume(2, 1, "jobs", "", 1, 1_000, {"exclusive": True}),
             )
             while not isinstance(answer := await silent.hear(), responses.Failed):
                 assert answer is not None

@@ -10,8 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import plait
 from node.broker.admin.topics import PAGE_PARTITIONS
-from plait.wire.requests import ListNames
-from plait.wire.responses import Listed
+from plait.wire.native.requests.core import ListNames
+from plait.wire.native.responses import Listed
 from plait.worker.sources import default_dead_letter_name
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.clusters import running_cluster

@@ -13,9 +13,9 @@ from node.partition.movers import Movers
 from node.partition.publish import Publish
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.delivery_options import OptionRun
-from plait.wire import Buffer, records
-from plait.wire.batch import BatchBuilder, read_header
-from plait.wire.compression import decompress
+from plait.wire import Buffer
+from plait.wire.batch import BatchBuilder, read_header, records
+from plait.wire.batch.compression import decompress
 from plait.wire.errors import NotFound, NotLeader, Overloaded, PlaitError, SequenceOutOfOrder
 from replication.runtime.promise import Promise
 from tests.integration.nodes import batch_of, consume, crashing_node, idempotent, running_node

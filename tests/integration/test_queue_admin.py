@@ -10,8 +10,8 @@ import pytest
 
 import plait
 from plait.pytest_plugin import PlaitBroker
-from plait.wire.queue_admin import Claim, Purge
-from plait.wire.responses import Described
+from plait.wire.native.requests.queue_admin import Claim, Purge
+from plait.wire.native.responses import Described
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_queues import take
 

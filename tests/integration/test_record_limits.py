@@ -24,9 +24,9 @@ from plait.wire.batch import (
     iterate,
     read_header,
 )
-from plait.wire.checks import HEADER_OVERHEAD_BYTES, RECORD_HEADERS_MAX
+from plait.wire.batch.checks import HEADER_OVERHEAD_BYTES, RECORD_HEADERS_MAX
+from plait.wire.batch.header import transactional
 from plait.wire.errors import BatchInvalid, RecordTooLarge
-from plait.wire.header import transactional
 from tests.integration.nodes import batch_of, running_node
 
 COMPRESSED = [codec for codec in CODECS if codec != "none"]

@@ -10,9 +10,9 @@ import pytest
 import plait
 from node.state.dead_letter_outbox import MOVE_RECORDS
 from plait.pytest_plugin import PlaitBroker
+from plait.wire.native.requests.queue_admin import Redrive
+from plait.wire.native.responses import Listed
 from plait.wire.partitioning import partition_for_key
-from plait.wire.queue_admin import Redrive
-from plait.wire.responses import Listed
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_queues import take
 

@@ -4,8 +4,8 @@ import anyio
 import pytest
 
 import plait
-from plait.wire.checks import MAX_RECORD_BYTES
-from plait.wire.dead_letters import ERROR_BYTES_MAX
+from plait.wire.batch.checks import MAX_RECORD_BYTES
+from plait.wire.headers.dead_letters import ERROR_BYTES_MAX
 from tests.integration.forked_cli import run_cli
 from tests.integration.test_redrive import arrived
 

@@ -7,8 +7,8 @@ from contextlib import suppress
 import trio
 
 from cluster.auth.principal import Principal
-from plait.wire.frames import encode_frame
-from plait.wire.layouts import REQUESTS
+from plait.wire.native.frames import encode_frame
+from plait.wire.native.parser import REQUESTS
 from tests.integration.virtual_logins import secured
 from tests.unit.gateways.native.scripted import Talk
 

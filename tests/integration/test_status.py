@@ -12,7 +12,7 @@ from msgspec import UNSET, to_builtins
 
 import plait
 from node.monitoring.status import LISTED_PARTITIONS
-from plait.wire.frames import HEAD_BYTES_MAX, encode_plain
+from plait.wire.native.frames import HEAD_BYTES_MAX, encode_plain
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
 from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node

@@ -14,7 +14,7 @@ from plait.client.network.metadata import PinnedTopic
 from plait.client.topics import fetcher
 from plait.pytest_plugin import PlaitBroker
 from plait.wire.filters import Filter
-from plait.wire.pinning import PinnedName
+from plait.wire.native.pinning import PinnedName
 from tests.integration.nodes import idempotent, running_node
 from tests.integration.test_sdk_restarts import Broker
 

@@ -9,10 +9,10 @@ from msgspec import Meta
 from gateways.http.api.call import INTEGER_MAX, Call, Json, Params, fields_of
 from node.broker import NO_LIMIT, RedriveProgress, RedriveSpec
 from plait.wire.batch import BatchBuilder
-from plait.wire.delivery import NAME_BYTES_MAX, PRIORITY_MAX, Delivery
+from plait.wire.batch.priority import partitioning_key
 from plait.wire.errors import BadRequest
+from plait.wire.headers.delivery import NAME_BYTES_MAX, PRIORITY_MAX, Delivery
 from plait.wire.partitioning import partition_for_key
-from plait.wire.priority_batch import partitioning_key
 
 Milliseconds = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 

@@ -14,8 +14,8 @@ from gateways.http.api.message_format import peeked_json, record_json
 from node.broker import PeekQuery, PendingQuery, TraceQuery
 from plait.wire import Buffer
 from plait.wire.batch import iterate
-from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import BadRequest, NotFound
+from plait.wire.headers.delivery import PRIORITY_MAX
 
 PAGE_MESSAGES_MAX = 200
 PAGE_PARTITIONS_MAX = 64

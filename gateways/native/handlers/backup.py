@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
-from plait.wire import responses
-from plait.wire.backup import BackupDefinitions, BackupOffsets, BackupStrings, RestoreEntry
+from plait.wire.native import responses
+from plait.wire.native.requests.backup import BackupDefinitions, BackupOffsets, BackupStrings, RestoreEntry
 
 
 @handles(BackupDefinitions)

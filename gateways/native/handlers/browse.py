@@ -5,7 +5,7 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import PeekQuery, PendingQuery, TraceQuery
-from plait.wire import browse
+from plait.wire.native.requests import browse
 
 
 @handles(browse.Peek)

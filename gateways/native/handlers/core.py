@@ -8,22 +8,24 @@ from gateways.native.fetch import Fetch
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import Fetched, GroupAssignment, Located
-from plait.wire import Buffer, requests, responses
+from plait.wire import Buffer
 from plait.wire.batch import read_header
 from plait.wire.errors import Closed
 from plait.wire.filters import filter_from
-from plait.wire.requests import EndPoll
-from plait.wire.subscribing import FetchMatching
+from plait.wire.native import responses
+from plait.wire.native.requests import core
+from plait.wire.native.requests.core import EndPoll
+from plait.wire.native.requests.subscriptions import FetchMatching
 from replication.runtime.promise import Promise
 
 
-@handles(requests.Ping)
-def ping(session: Session, request: requests.Ping, _: memoryview) -> None:
+@handles(core.Ping)
+def ping(session: Session, request: core.Ping, _: memoryview) -> None:
     session.write_buffer.append(responses.ok(request.correlation))
 
 
-@handles(requests.Create)
-def create(session: Session, request: requests.Create, _: memoryview) -> None:
+@handles(core.Create)
+def create(session: Session, request: core.Create, _: memoryview) -> None:
     settings = request.settings
     if settings.get("exclusive") is True:
         settings = {**settings, "exclusive": session.register_owner()}
@@ -31,70 +33,70 @@ def create(session: Session, request: requests.Create, _: memoryview) -> None:
     session.reply(request.correlation, promise)
 
 
-@handles(requests.Describe)
-def describe(session: Session, request: requests.Describe, _: memoryview) -> None:
+@handles(core.Describe)
+def describe(session: Session, request: core.Describe, _: memoryview) -> None:
     promise = session.broker.admin.describe(request.name, request.known)
     session.reply(request.correlation, promise)
 
 
-@handles(requests.Delete)
-def delete(session: Session, request: requests.Delete, _: memoryview) -> None:
+@handles(core.Delete)
+def delete(session: Session, request: core.Delete, _: memoryview) -> None:
     promise = session.broker.admin.delete(request.name, request.topic_id)
     session.reply_empty(request.correlation, promise)
 
 
-@handles(requests.ListNames)
-def list_names(session: Session, request: requests.ListNames, _: memoryview) -> None:
+@handles(core.ListNames)
+def list_names(session: Session, request: core.ListNames, _: memoryview) -> None:
     """Describe all topics or queues that the client can see."""
     session.reply(request.correlation, session.broker.admin.names(request.kind, request.after_id))
 
 
-@handles(requests.ClusterStatus)
-def cluster_status(session: Session, request: requests.ClusterStatus, _: memoryview) -> None:
+@handles(core.ClusterStatus)
+def cluster_status(session: Session, request: core.ClusterStatus, _: memoryview) -> None:
     """Report the status of all nodes. Topic names keep their namespace, since this is for operators."""
 
     session.reply(request.correlation, session.broker.cluster.status())
 
 
-@handles(requests.Resize)
-def resize(session: Session, request: requests.Resize, _: memoryview) -> None:
+@handles(core.Resize)
+def resize(session: Session, request: core.Resize, _: memoryview) -> None:
     """Add partitions to a topic or queue, or change its replication factor."""
     promise = session.broker.admin.resize(request.name, request.partitions, request.replicas)
     session.reply(request.correlation, promise)
 
 
-@handles(requests.Change)
-def change(session: Session, request: requests.Change, _: memoryview) -> None:
+@handles(core.Change)
+def change(session: Session, request: core.Change, _: memoryview) -> None:
     promise = session.broker.admin.change(request.name, request.settings)
     session.reply(request.correlation, promise)
 
 
-@handles(requests.ChangeNode)
-def change_node(session: Session, request: requests.ChangeNode, _: memoryview) -> None:
+@handles(core.ChangeNode)
+def change_node(session: Session, request: core.ChangeNode, _: memoryview) -> None:
     """Activate, drain or remove a node."""
     promise = session.broker.cluster.change_node(request.node_id, request.state)
     session.reply_empty(request.correlation, promise)
 
 
-@handles(requests.ClusterSettings)
-def cluster_settings(session: Session, request: requests.ClusterSettings, _: memoryview) -> None:
+@handles(core.ClusterSettings)
+def cluster_settings(session: Session, request: core.ClusterSettings, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.cluster.settings())
 
 
-@handles(requests.ChangeClusterSettings)
-def change_cluster_settings(session: Session, request: requests.ChangeClusterSettings, _: memoryview) -> None:
+@handles(core.ChangeClusterSettings)
+def change_cluster_settings(session: Session, request: core.ChangeClusterSettings, _: memoryview) -> None:
     """Change cluster-wide settings and reply with all of them."""
     promise = session.broker.cluster.change_settings(request.values, request.reset)
     session.reply(request.correlation, promise)
 
 
-@handles(requests.Subscriptions)
-def subscriptions(session: Session, request: requests.Subscriptions, _: memoryview) -> None:
+@handles(core.Subscriptions)
+def subscriptions(session: Session, request: core.Subscriptions, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.admin.subscriptions(request.name))
 
 
-@handles(requests.NewProducer)
-def new_producer(session: Session, request: requests.NewProducer, _: memoryview) -> None:
+@handles(core.NewProducer)
+def new_producer(session: Session, request: core.NewProducer, _: memoryview) -> None:
 
     def encode(value: tuple[int, int]) -> list[Buffer]:
         return responses.ok(request.correlation, *value)
@@ -102,13 +104,13 @@ def new_producer(session: Session, request: requests.NewProducer, _: memoryview)
     session.reply_with(request.correlation, session.broker.publisher.new_producer(), encode)
 
 
-@handles(requests.Publish)
-def publish(session: Session, request: requests.Publish, batch: memoryview) -> None:
+@handles(core.Publish)
+def publish(session: Session, request: core.Publish, batch: memoryview) -> None:
     session.publishing.publish(request.correlation, request.name, request.partition, batch, request.wait_ms)
 
 
-@handles(requests.Fetch, FetchMatching)
-def fetch(session: Session, request: requests.Fetch | FetchMatching, _: memoryview) -> None:
+@handles(core.Fetch, FetchMatching)
+def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) -> None:
     """Read batches, long-polling if there are none. Raises LimitReached, or SettingInvalid for a bad filter."""
     limits = session.limits
     session.check_long_poll("fetch")
@@ -152,8 +154,8 @@ def within(batches: Sequence[Buffer], next_offset: int, remaining_bytes: int) ->
     return batches, next_offset
 
 
-@handles(requests.Locate)
-def locate(session: Session, request: requests.Locate, _: memoryview) -> None:
+@handles(core.Locate)
+def locate(session: Session, request: core.Locate, _: memoryview) -> None:
 
     def located(value: Located) -> list[Buffer]:
         return responses.ok(request.correlation, value.offset, value.start, value.end)
@@ -163,16 +165,16 @@ def locate(session: Session, request: requests.Locate, _: memoryview) -> None:
     )
 
 
-@handles(requests.Commit)
-def commit(session: Session, request: requests.Commit, _: memoryview) -> None:
+@handles(core.Commit)
+def commit(session: Session, request: core.Commit, _: memoryview) -> None:
     promise = session.broker.offsets.commit(
         request.subscription, request.name, list(request.positions), request.sought
     )
     session.reply_empty(request.correlation, promise)
 
 
-@handles(requests.Committed)
-def committed(session: Session, request: requests.Committed, _: memoryview) -> None:
+@handles(core.Committed)
+def committed(session: Session, request: core.Committed, _: memoryview) -> None:
 
     def found(positions: list[tuple[int, int]]) -> list[Buffer]:
         return responses.ok(request.correlation, [list(position) for position in positions])
@@ -184,14 +186,14 @@ def committed(session: Session, request: requests.Committed, _: memoryview) -> N
     )
 
 
-@handles(requests.Consume)
-def consume(session: Session, request: requests.Consume, _: memoryview) -> None:
+@handles(core.Consume)
+def consume(session: Session, request: core.Consume, _: memoryview) -> None:
     session.consumers.consume(request)
     session.cover_lease(request.lease_ms)
 
 
-@handles(requests.Settle)
-def settle(session: Session, request: requests.Settle, _: memoryview) -> None:
+@handles(core.Settle)
+def settle(session: Session, request: core.Settle, _: memoryview) -> None:
     session.consumers.settle(request)
     if request.action == "extend":
         session.cover_lease(request.span_ms)
@@ -204,18 +206,18 @@ def end_poll(session: Session, request: EndPoll, _: memoryview) -> None:
     session.write_buffer.append(responses.ok(request.correlation))
 
 
-@handles(requests.Flow)
-def flow(session: Session, request: requests.Flow, _: memoryview) -> None:
+@handles(core.Flow)
+def flow(session: Session, request: core.Flow, _: memoryview) -> None:
     session.consumers.flow(request)
 
 
-@handles(requests.Cancel)
-def cancel(session: Session, request: requests.Cancel, _: memoryview) -> None:
+@handles(core.Cancel)
+def cancel(session: Session, request: core.Cancel, _: memoryview) -> None:
     session.consumers.cancel(request)
 
 
-@handles(requests.Join)
-def join(session: Session, request: requests.Join, _: memoryview) -> None:
+@handles(core.Join)
+def join(session: Session, request: core.Join, _: memoryview) -> None:
     promise = session.broker.groups.join(
         request.subscription,
         request.member,
@@ -226,8 +228,8 @@ def join(session: Session, request: requests.Join, _: memoryview) -> None:
     session.reply_with(request.correlation, promise, _assignment_encoder(request.correlation))
 
 
-@handles(requests.Heartbeat)
-def heartbeat(session: Session, request: requests.Heartbeat, _: memoryview) -> None:
+@handles(core.Heartbeat)
+def heartbeat(session: Session, request: core.Heartbeat, _: memoryview) -> None:
     """Renew a group member's session and reply with its assignment. Raises LimitReached."""
     session.check_long_poll("heartbeat")
     promise = session.broker.groups.heartbeat(
@@ -240,14 +242,14 @@ def heartbeat(session: Session, request: requests.Heartbeat, _: memoryview) -> N
     session.reply_with(request.correlation, promise, _assignment_encoder(request.correlation), long_poll=True)
 
 
-@handles(requests.Leave)
-def leave(session: Session, request: requests.Leave, _: memoryview) -> None:
+@handles(core.Leave)
+def leave(session: Session, request: core.Leave, _: memoryview) -> None:
     promise = session.broker.groups.leave(request.subscription, request.member)
     session.reply_empty(request.correlation, promise)
 
 
-@handles(requests.MemberCommit)
-def member_commit(session: Session, request: requests.MemberCommit, _: memoryview) -> None:
+@handles(core.MemberCommit)
+def member_commit(session: Session, request: core.MemberCommit, _: memoryview) -> None:
     promise = session.broker.groups.commit(
         request.subscription,
         request.member,
@@ -259,19 +261,19 @@ def member_commit(session: Session, request: requests.MemberCommit, _: memoryvie
     session.reply_empty(request.correlation, promise)
 
 
-@handles(requests.Groups)
-def groups(session: Session, request: requests.Groups, _: memoryview) -> None:
+@handles(core.Groups)
+def groups(session: Session, request: core.Groups, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.groups.names())
 
 
-@handles(requests.DescribeGroup)
-def describe_group(session: Session, request: requests.DescribeGroup, _: memoryview) -> None:
+@handles(core.DescribeGroup)
+def describe_group(session: Session, request: core.DescribeGroup, _: memoryview) -> None:
     promise = session.broker.groups.describe(request.subscription)
     session.reply(request.correlation, promise)
 
 
-@handles(requests.DeleteGroup)
-def delete_group(session: Session, request: requests.DeleteGroup, _: memoryview) -> None:
+@handles(core.DeleteGroup)
+def delete_group(session: Session, request: core.DeleteGroup, _: memoryview) -> None:
     session.reply_empty(request.correlation, session.broker.classic_groups.delete(request.name))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from gateways.native.session import Handler, Session
-from plait.wire.declaration import Request
+from plait.wire.native.declaration import Request
 
 R = TypeVar("R", bound=Request)
 HandlerOf = Callable[[Session, R, memoryview], None]

@@ -5,7 +5,8 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import BindingInfo, ExchangeInfo
-from plait.wire import exchanges, responses
+from plait.wire.native import responses
+from plait.wire.native.requests import exchanges
 from replication.runtime.promise import Promise
 
 

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
-from plait.wire import requests, responses, users
-from plait.wire.dead_letters import FEATURE_ERROR
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError, UnsupportedVersion
-from plait.wire.kinds import (
+from plait.wire.headers.dead_letters import FEATURE_ERROR
+from plait.wire.native import responses
+from plait.wire.native.features import (
     FEATURE_END_POLL,
     FEATURE_FLOW,
     FEATURE_ID,
@@ -30,12 +30,13 @@ from plait.wire.kinds import (
     VERSION_MAX,
     VERSION_MIN,
 )
-from plait.wire.pinning import FEATURE_PINNED
+from plait.wire.native.pinning import FEATURE_PINNED
+from plait.wire.native.requests import core, users
 from replication.runtime.promise import Promise
 
 
-@handles(requests.Hello)
-def hello(session: Session, request: requests.Hello, _: memoryview) -> None:
+@handles(core.Hello)
+def hello(session: Session, request: core.Hello, _: memoryview) -> None:
     if session.established or session.hello is not None:
         raise BadRequest("HELLO was already sent on this connection")
     client_first = request.options.get(users.OPTION_SCRAM)
@@ -66,7 +67,7 @@ def _admit_anonymous(session: Session, knows_login: bool) -> None:
         ) from None
 
 
-def _challenge(session: Session, request: requests.Hello, client_first: str) -> None:
+def _challenge(session: Session, request: core.Hello, client_first: str) -> None:
     def end_on_error(done: Promise[str]) -> None:
         if isinstance(done.error, PlaitError):
             session.end(done.error)
@@ -78,7 +79,7 @@ def _challenge(session: Session, request: requests.Hello, client_first: str) -> 
     session.reply_with(request.correlation, promise, lambda first: responses.ok(request.correlation, first))
 
 
-def _welcome(session: Session, request: requests.Hello) -> None:
+def _welcome(session: Session, request: core.Hello) -> None:
     """Negotiate the protocol version and namespace. Raises UnsupportedVersion or NameInvalid."""
     version = min(request.max_version, VERSION_MAX)
     if version < max(request.min_version, VERSION_MIN):

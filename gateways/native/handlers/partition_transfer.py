@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
-from plait.wire import responses
-from plait.wire.partition_transfer import ExportPage, ImportPage
+from plait.wire.native import responses
+from plait.wire.native.requests.backup import ExportPage, ImportPage
 
 
 @handles(ExportPage)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import Grant
-from plait.wire import Buffer, responses
-from plait.wire.permissions import (
+from plait.wire import Buffer
+from plait.wire.native import responses
+from plait.wire.native.requests.permissions import (
     CreateNamespace,
     DeleteNamespace,
     GrantPermissions,

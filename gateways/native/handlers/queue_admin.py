@@ -5,8 +5,9 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import NO_LIMIT, RedriveSpec
-from plait.wire import Buffer, responses
-from plait.wire.queue_admin import Claim, Diagnose, Purge, Redrive, Redrives
+from plait.wire import Buffer
+from plait.wire.native import responses
+from plait.wire.native.requests.queue_admin import Claim, Diagnose, Purge, Redrive, Redrives
 
 
 @handles(Claim)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import ReceivedRecords, ReceiveOptions, Settled
-from plait.wire import Buffer, responses
-from plait.wire.receive import CancelReceive, Receive, SettleReceived, received
+from plait.wire import Buffer
+from plait.wire.native import responses
+from plait.wire.native.requests.receive import CancelReceive, Receive, SettleReceived, received
 
 
 @handles(Receive)

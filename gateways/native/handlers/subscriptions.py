@@ -5,30 +5,32 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import Position
-from plait.wire import Buffer, responses, subscribing
+from plait.wire import Buffer
+from plait.wire.native import responses
+from plait.wire.native.requests import subscriptions
 
 
-@handles(subscribing.Subscribe)
-def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -> None:
+@handles(subscriptions.Subscribe)
+def subscribe(session: Session, request: subscriptions.Subscribe, _: memoryview) -> None:
     """Create a shared subscription unless it exists."""
     promise = session.broker.subscriptions.subscribe(request.name, request.subscription, request.settings)
     session.reply(request.correlation, promise)
 
 
-@handles(subscribing.ChangeSubscription)
-def change(session: Session, request: subscribing.ChangeSubscription, _: memoryview) -> None:
+@handles(subscriptions.ChangeSubscription)
+def change(session: Session, request: subscriptions.ChangeSubscription, _: memoryview) -> None:
     promise = session.broker.subscriptions.change(request.name, request.subscription, request.settings)
     session.reply(request.correlation, promise)
 
 
-@handles(subscribing.Unsubscribe)
-def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryview) -> None:
+@handles(subscriptions.Unsubscribe)
+def unsubscribe(session: Session, request: subscriptions.Unsubscribe, _: memoryview) -> None:
     promise = session.broker.subscriptions.unsubscribe(request.name, request.subscription, request.shared)
     session.reply_empty(request.correlation, promise)
 
 
-@handles(subscribing.Seek)
-def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
+@handles(subscriptions.Seek)
+def seek(session: Session, request: subscriptions.Seek, _: memoryview) -> None:
     def encode(positions: list[tuple[int, int]]) -> list[Buffer]:
         return responses.ok(request.correlation, [list(position) for position in positions])
 
@@ -43,8 +45,8 @@ def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
     session.reply_with(request.correlation, promise, encode)
 
 
-@handles(subscribing.Position)
-def position(session: Session, request: subscribing.Position, _: memoryview) -> None:
+@handles(subscriptions.Position)
+def position(session: Session, request: subscriptions.Position, _: memoryview) -> None:
     """Reply with a subscription's committed offsets, optionally waiting for a seek first. Raises LimitReached."""
     session.check_long_poll("ask")
 

@@ -7,8 +7,10 @@ from typing import Any
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import FENCED, Decision, ProducerEpoch, Settled, TransactionKey
-from plait.wire import Buffer, responses, transactions
+from plait.wire import Buffer
 from plait.wire.errors import LimitReached
+from plait.wire.native import responses
+from plait.wire.native.requests import transactions
 from replication.runtime.promise import Promise
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
-from plait.wire import users
+from plait.wire.native.requests import users
 
 
 @handles(users.CreateUser)

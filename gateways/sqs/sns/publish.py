@@ -22,9 +22,9 @@ from gateways.sqs.sns.partial_publishes import Attempt, PartialPublishes
 from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
 from node.broker.access.fanouts import Orphan, Subscriber
-from plait.wire import delivery
-from plait.wire.builder import Headers
+from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
+from plait.wire.headers import delivery
 from replication.runtime.promise import Promise, rejected
 
 MESSAGE_BYTES_DEFAULT = 256 << 10

@@ -16,7 +16,7 @@ from node.broker.exchanges.routing import existing, find_destinations, find_exch
 from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers
-from plait.wire.builder import Headers
+from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PermissionDenied, PlaitError
 from plait.wire.names import ESCAPE
 from replication.runtime.promise import Promise, rejected, resolved

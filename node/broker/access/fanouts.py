@@ -15,9 +15,9 @@ from node.broker.access.guard import Guard, GuardedService
 from node.broker.auth.access_control import RIGHTS, Right
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
-from plait.wire.builder import Headers
+from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound
-from plait.wire.exchanges import PREDECLARED
+from plait.wire.native.requests.exchanges import PREDECLARED
 from replication.runtime.promise import Promise
 
 DEAD_LETTER = "dead_letter"

@@ -10,7 +10,7 @@ from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
-from plait.wire.pinning import parse_pinned
+from plait.wire.native.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
 from replication.runtime.promise import Promise
 

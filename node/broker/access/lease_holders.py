@@ -6,7 +6,7 @@ from collections import deque
 
 from node.broker.consume.attachment import Attachment
 from node.broker.overview.results import ConsumerInfo
-from plait.wire.pinning import parse_pinned
+from plait.wire.native.pinning import parse_pinned
 
 RECEIVES_MAX = 100
 """A session remembers this many of its latest receive requests that returned messages."""

@@ -20,7 +20,7 @@ from node.partition.publish import Published
 from node.routing.publish_forwarder import FlowControl
 from node.rpc.dedup import Originals
 from plait.wire.errors import PlaitError
-from plait.wire.pinning import parse_pinned
+from plait.wire.native.pinning import parse_pinned
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
 

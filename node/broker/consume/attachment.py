@@ -21,8 +21,8 @@ from node.routing.consumer_proxy import ConsumerProxy
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
 from node.state.handlers import leases
-from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
+from plait.wire.headers.dead_letters import shorten_error
 from replication.runtime.promise import Promise, all_of, rejected
 
 CLAIM_RECORDS_MAX = 10_000

@@ -12,8 +12,8 @@ from node.broker.exchanges.routing import find_destinations, find_exchange
 from node.broker.namespace import EXCHANGE_NAMESPACE, Namespace
 from node.metadata.service import Metadata
 from node.state.routed_dead_letters import Route
-from plait.wire.dead_letters import Headers
 from plait.wire.errors import NotFound, Unavailable
+from plait.wire.headers.dead_letters import Headers
 
 
 class CatalogueRouter:

@@ -18,13 +18,13 @@ from node.routing.accumulator import (
 )
 from node.routing.publish_forwarder import FlowControl, PublishForwarder, retry_delay_ns
 from plait.wire.batch import packed_headers, read_headers
-from plait.wire.builder import Headers
-from plait.wire.checks import NO_KEY, check_header_count, too_large
-from plait.wire.delivery import DELAY, TIME_MS_MAX, read_delivery
+from plait.wire.batch.builder import Headers
+from plait.wire.batch.checks import NO_KEY, check_header_count, too_large
+from plait.wire.batch.varint import read_varint, varint
 from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, PlaitError
+from plait.wire.headers.delivery import DELAY, TIME_MS_MAX, read_delivery
+from plait.wire.headers.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
 from plait.wire.partitioning import partition_for_key
-from plait.wire.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
-from plait.wire.varint import read_varint, varint
 from replication.runtime.promise import Promise, all_of, rejected, resolved
 
 HEADERS_CACHED = 512

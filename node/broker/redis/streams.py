@@ -23,7 +23,7 @@ from node.routing.stream_appender import StreamAppenders
 from node.rpc.base import Rpc
 from node.rpc.streams import Page as Page
 from node.rpc.streams import SetStreamIdRpc, TrimStreamRpc
-from plait.wire.checks import NO_KEY, too_large
+from plait.wire.batch.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
 from replication.runtime.promise import Promise, rejected
 

@@ -28,9 +28,9 @@ from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExpo
 from plait.cli.common.output import Progress
 from plait.client.network.connection import Connection
 from plait.version import __version__
-from plait.wire.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings
 from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable
-from plait.wire.pinning import PinnedName
+from plait.wire.native.pinning import PinnedName
+from plait.wire.native.requests.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings
 
 PARTITION_ATTEMPTS = 10
 """How often the copy of one partition may start, which it does again after a leader change."""

@@ -10,7 +10,8 @@ import cbor2
 
 from plait.cli.backup.directory import Entry, Omitted, read_items
 from plait.client.network.connection import Connection
-from plait.wire.backup import (
+from plait.wire.errors import BadRequest
+from plait.wire.native.requests.backup import (
     MARKER_PREFIX,
     BackupDefinitions,
     BackupOffsets,
@@ -18,8 +19,7 @@ from plait.wire.backup import (
     RestoreEntry,
     is_restore_marker,
 )
-from plait.wire.errors import BadRequest
-from plait.wire.responses import Empty, Ok
+from plait.wire.native.responses import Empty, Ok
 
 
 async def list_definitions(connection: Connection) -> tuple[list[Entry], list[Omitted], bool]:

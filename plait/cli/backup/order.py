@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from plait.cli.backup.directory import Entry
-from plait.wire.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE
+from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE
 
 Node = tuple[str, str]
 """("queue", name) for a queue or topic, or ("exchange", name) for the exchanges of that name in any namespace."""

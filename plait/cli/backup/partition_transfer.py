@@ -10,8 +10,8 @@ from typing import NamedTuple
 from plait.client.network.connection import Connection
 from plait.wire import Buffer
 from plait.wire.errors import NotFound, PlaitError
-from plait.wire.partition_transfer import ExportPage, ImportPage
-from plait.wire.responses import Ok
+from plait.wire.native.requests.backup import ExportPage, ImportPage
+from plait.wire.native.responses import Ok
 
 
 class ExportInterrupted(PlaitError):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from plait.cli.backup.directory import DEFINITIONS, Manifest, read_entries, read_pages
-from plait.wire.checks import MAX_BATCH_BYTES, MAX_RECORD_BYTES
+from plait.wire.batch.checks import MAX_BATCH_BYTES, MAX_RECORD_BYTES
 
 PAGE_OVERHEAD_BYTES = 63 << 10
 """How far a page may exceed a broker's batch limit and still fit in a frame with its request."""

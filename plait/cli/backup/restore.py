@@ -26,10 +26,10 @@ from plait.cli.backup.entries import list_definitions, list_pages, restore_entry
 from plait.cli.backup.partition_transfer import import_page
 from plait.cli.backup.record_limit import RecordLimit, first_unmet
 from plait.cli.common.output import Progress
-from plait.wire.backup import MARKER_PREFIX, BackupStrings
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, StaleGeneration
-from plait.wire.requests import Change, Delete
-from plait.wire.responses import Described, Empty
+from plait.wire.native.requests.backup import MARKER_PREFIX, BackupStrings
+from plait.wire.native.requests.core import Change, Delete
+from plait.wire.native.responses import Described, Empty
 
 T = TypeVar("T")
 REQUESTS_IN_FLIGHT = 16

@@ -25,7 +25,7 @@ from plait.cli.common.options import (
 from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.queues.browse import Browsable, State
-from plait.wire.dead_letters import shorten_error
+from plait.wire.headers.dead_letters import shorten_error
 
 T = TypeVar("T")
 OpenTarget = Callable[[Client], Awaitable[Browsable]]

@@ -30,7 +30,7 @@ from plait.client.messages.values import Value
 from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
 from plait.config import exit_codes
-from plait.wire.delivery import GROUP, ONCE, PRIORITY
+from plait.wire.headers.delivery import GROUP, ONCE, PRIORITY
 
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 from cyclopts import Group, Parameter
 
 from plait.cli.common.options import NOT_GIVEN, Duration, Time
-from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery
+from plait.wire.headers.delivery import CORRELATION_ID, REPLY_TO, Delivery
 
 DELIVERY_GROUP = Group("Delivery options (queues only)", sort_key=50)
 TIMING_GROUP = Group("Delay, expiry and deduplication", sort_key=50)

@@ -18,7 +18,7 @@ import trio
 
 from plait import Leased, Message, PeekedMessage, Received
 from plait.config.escaping import escape_json
-from plait.wire.builder import check_timestamp
+from plait.wire.batch.builder import check_timestamp
 
 READ_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20

@@ -15,8 +15,8 @@ from plait.cli.rabbitmq.definitions import Binding, Definitions, InHost, Permiss
 from plait.cli.rabbitmq.policies import MAPPED_KEYS, effective, with_policy
 from plait.client.exchange import ExchangeType
 from plait.wire.errors import AuthenticationFailed, Closed, NameInvalid, NotFound
-from plait.wire.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 from plait.wire.names import ESCAPE, collides
+from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 from plait.wire.queue_arguments import ARGUMENTS, parse_declaration
 
 T = TypeVar("T", bound=InHost)

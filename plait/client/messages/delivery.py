@@ -11,9 +11,9 @@ from typing import Any, TypedDict, cast
 
 from plait.client.messages.values import CONTENT_TYPE, encode_text
 from plait.client.runtime.durations import Duration, seconds
-from plait.wire.delivery import CORRELATION_ID, REPLY_TO, TIME_MS_MAX, Delivery
+from plait.wire.batch.priority import PreparedHeaders
 from plait.wire.errors import BadRequest
-from plait.wire.priority_batch import PreparedHeaders
+from plait.wire.headers.delivery import CORRELATION_ID, REPLY_TO, TIME_MS_MAX, Delivery
 
 HEADER_CACHE_MAX = 1_024
 """The number of option combinations whose encoded headers are cached."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from plait.client.runtime.future import Future
-from plait.wire.dead_letters import shorten_error
 from plait.wire.errors import LeaseLost
+from plait.wire.headers.dead_letters import shorten_error
 
 SETTLE_FRAME_RANGES_MAX = 2_000
 """Maximum ranges per SETTLE frame."""

@@ -11,10 +11,10 @@ from plait.client.messages.leases import Lease, Settlement, error_text, lost_set
 from plait.client.messages.values import CONTENT_TYPE, Text, Value, decode_json, encode_text, encode_value
 from plait.client.runtime.durations import Duration
 from plait.wire.batch import Record
-from plait.wire.dead_letters import ERROR, Death, read_deaths
-from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery, read_delivery
-from plait.wire.fields import I31_MAX
-from plait.wire.priority_batch import PreparedHeaders
+from plait.wire.batch.priority import PreparedHeaders
+from plait.wire.headers.dead_letters import ERROR, Death, read_deaths
+from plait.wire.headers.delivery import CORRELATION_ID, REPLY_TO, Delivery, read_delivery
+from plait.wire.native.fields import I31_MAX
 
 Headers = Mapping[str, Text | None] | Iterable[tuple[str, Text | None]]
 """Message headers: a mapping, or (name, value) pairs if names repeat. Order is preserved, and a value may be None.

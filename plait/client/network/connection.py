@@ -29,7 +29,6 @@ from plait.client.runtime.event_loop import Event, EventLoop, new_event
 from plait.client.runtime.future import Future
 from plait.client.runtime.timers import Timers
 from plait.wire import Buffer
-from plait.wire.declaration import Request
 from plait.wire.errors import (
     BadRequest,
     Closed,
@@ -41,9 +40,10 @@ from plait.wire.errors import (
     TlsFailed,
     Unavailable,
 )
-from plait.wire.kinds import FEATURE_END_POLL
-from plait.wire.requests import EndPoll, Ping
-from plait.wire.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
+from plait.wire.native.declaration import Request
+from plait.wire.native.features import FEATURE_END_POLL
+from plait.wire.native.requests.core import EndPoll, Ping
+from plait.wire.native.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
 
 FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""

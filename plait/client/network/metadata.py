@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from plait.client.network.connection import Connection
 from plait.wire.errors import NotFound
-from plait.wire.kinds import FEATURE_ID
-from plait.wire.pinning import FEATURE_PINNED, PinnedName
-from plait.wire.requests import Describe, Locate
-from plait.wire.responses import Described, Located
+from plait.wire.native.features import FEATURE_ID
+from plait.wire.native.pinning import FEATURE_PINNED, PinnedName
+from plait.wire.native.requests.core import Describe, Locate
+from plait.wire.native.responses import Described, Located
 
 
 class PinnedTopic:

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from plait.wire import Buffer
-from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest, PlaitError
-from plait.wire.frames import FrameReader, encode_frame
-from plait.wire.kinds import OPTION_HEARTBEAT, OPTION_LEADERS, VERSION_MAX, VERSION_MIN
-from plait.wire.requests import Hello
-from plait.wire.responses import ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
-from plait.wire.users import OPTION_SCRAM, Authenticate
+from plait.wire.native.declaration import Request
+from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, VERSION_MAX, VERSION_MIN
+from plait.wire.native.frames import FrameReader, encode_frame
+from plait.wire.native.requests.core import Hello
+from plait.wire.native.requests.users import OPTION_SCRAM, Authenticate
+from plait.wire.native.responses import ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
 
 T = TypeVar("T")
 

@@ -27,14 +27,14 @@ from plait.client.publishing.sequencer import Batch, Outcome, Sequencer
 from plait.client.runtime.future import Future
 from plait.wire import Buffer
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
-from plait.wire.checks import HEADER_OVERHEAD_BYTES, check_header_count
+from plait.wire.batch.checks import HEADER_OVERHEAD_BYTES, check_header_count
+from plait.wire.batch.header import transactional
+from plait.wire.batch.priority import PreparedHeaders, PriorityBatchBuilder, partitioning_key
 from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
-from plait.wire.header import transactional
-from plait.wire.kinds import FEATURE_WAIT
+from plait.wire.native.features import FEATURE_WAIT
+from plait.wire.native.requests.core import NewProducer, Publish
+from plait.wire.native.responses import Ok, ProducerCreated, Published, read_result
 from plait.wire.partitioning import partition_for_key
-from plait.wire.priority_batch import PreparedHeaders, PriorityBatchBuilder, partitioning_key
-from plait.wire.requests import NewProducer, Publish
-from plait.wire.responses import Ok, ProducerCreated, Published, read_result
 
 BATCH_BYTES = 256 * 1024
 """Default size at which a batch is closed and sent."""

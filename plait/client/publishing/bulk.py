@@ -11,10 +11,10 @@ from anyio.lowlevel import checkpoint
 from plait.client.messages.types import Message, Received, encode_message
 from plait.client.messages.values import Text, Value, is_structured
 from plait.client.publishing.accumulator import record_size
-from plait.wire.builder import check_timestamp
-from plait.wire.delivery import read_delivery
+from plait.wire.batch.builder import check_timestamp
+from plait.wire.batch.priority import PreparedHeaders
 from plait.wire.errors import PlaitError
-from plait.wire.priority_batch import PreparedHeaders
+from plait.wire.headers.delivery import read_delivery
 
 YIELD_MESSAGES = 2_000
 """Messages validated before other tasks get a turn."""

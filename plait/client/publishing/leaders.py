@@ -14,7 +14,7 @@ from plait.client.network.address import parse_addresses
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.failover import Address
 from plait.wire.errors import BadRequest, Unavailable
-from plait.wire.responses import Welcome
+from plait.wire.native.responses import Welcome
 
 LEADER_CONNECTIONS_MAX = 64
 """Maximum direct connections per client. Publishes to further leaders are forwarded."""

@@ -11,10 +11,10 @@ from typing import Any
 
 from plait.wire import Buffer
 from plait.wire.batch import BatchBuilder, read_header
-from plait.wire.checks import HEADER_OVERHEAD_BYTES, NO_KEY, check_header_count, too_large
-from plait.wire.delivery import read_delivery
+from plait.wire.batch.checks import HEADER_OVERHEAD_BYTES, NO_KEY, check_header_count, too_large
+from plait.wire.batch.records import iterate
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, RecordTooLarge
-from plait.wire.records import iterate
+from plait.wire.headers.delivery import read_delivery
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from fastcrc import crc32
 
 from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut
-from plait.wire.responses import Published
+from plait.wire.native.responses import Published
 
 BATCHES_IN_FLIGHT_MAX = 5
 """Maximum in-flight batches per partition. Matches the broker's deduplication window."""

@@ -12,10 +12,10 @@ from typing import Any, Literal
 from plait.client.destination import Description
 from plait.client.network.connection import Connection
 from plait.wire.errors import NotFound, SettingInvalid, Unavailable
-from plait.wire.kinds import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
-from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
-from plait.wire.requests import Delete, Describe, ListNames
-from plait.wire.responses import Described, Empty, Listed
+from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
+from plait.wire.native.requests.core import Delete, Describe, ListNames
+from plait.wire.native.requests.queue_admin import Claim, Purge, Redrive, Redrives
+from plait.wire.native.responses import Described, Empty, Listed
 
 CLAIM_RECORDS = 100
 """Default maximum number of messages that one `Consumer.claim` takes over."""

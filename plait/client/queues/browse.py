@@ -17,13 +17,13 @@ from plait.client.network.connection import Connection
 from plait.client.network.metadata import current_partition_count
 from plait.client.runtime.durations import Duration, seconds
 from plait.wire.batch import Record
-from plait.wire.browse import Peek, Pending
-from plait.wire.browse import Trace as TraceRequest
-from plait.wire.declaration import Request
-from plait.wire.delivery import PRIORITY_MAX
 from plait.wire.errors import BadRequest
-from plait.wire.fields import I63_MAX
-from plait.wire.responses import Described
+from plait.wire.headers.delivery import PRIORITY_MAX
+from plait.wire.native.declaration import Request
+from plait.wire.native.fields import I63_MAX
+from plait.wire.native.requests.browse import Peek, Pending
+from plait.wire.native.requests.browse import Trace as TraceRequest
+from plait.wire.native.responses import Described
 
 T = TypeVar("T")
 PAGE_ITEMS = 100

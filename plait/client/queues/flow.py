@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from plait.client.network.connection import Connection
 from plait.wire.errors import SettingInvalid
-from plait.wire.kinds import FEATURE_FLOW
-from plait.wire.requests import Flow
+from plait.wire.native.features import FEATURE_FLOW
+from plait.wire.native.requests.core import Flow
 
 PREFETCH_BYTES = 32 << 20
 """Default size of a consumer's buffer at which the broker pauses delivery."""

@@ -17,11 +17,17 @@ from plait.client.runtime.durations import Duration, seconds
 from plait.client.runtime.future import Future
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import BadRequest, PlaitError, SettingInvalid, UnsupportedVersion
-from plait.wire.fields import I31_MAX, NAME, U31, U63, text
-from plait.wire.kinds import FEATURE_RECEIVE
-from plait.wire.pinning import PinnedName
-from plait.wire.receive import CancelReceive, Receive, ReceiveResponse, SettleReceived, read_received
-from plait.wire.responses import Ok, Settled
+from plait.wire.native.features import FEATURE_RECEIVE
+from plait.wire.native.fields import I31_MAX, NAME, U31, U63, text
+from plait.wire.native.pinning import PinnedName
+from plait.wire.native.requests.receive import (
+    CancelReceive,
+    Receive,
+    ReceiveResponse,
+    SettleReceived,
+    read_received,
+)
+from plait.wire.native.responses import Ok, Settled
 
 _RECEIPT = text(4_096)
 """Validator for an encoded receipt. JSON can take six characters for each byte of the subscription name."""

@@ -16,14 +16,14 @@ from plait.client.network.connection import Connection, Reply
 from plait.client.network.metadata import PinnedTopic
 from plait.client.runtime.backoff import Backoff
 from plait.wire.batch import Record, iterate, read_header, split
-from plait.wire.declaration import Request
+from plait.wire.batch.header import LENGTH_END
 from plait.wire.errors import OffsetOutOfRange, PlaitError
 from plait.wire.filters import Filter
-from plait.wire.header import LENGTH_END
-from plait.wire.kinds import FEATURE_NEAREST
-from plait.wire.requests import Fetch
-from plait.wire.responses import Fetched, Ok, read_result
-from plait.wire.subscribing import FetchMatching
+from plait.wire.native.declaration import Request
+from plait.wire.native.features import FEATURE_NEAREST
+from plait.wire.native.requests.core import Fetch
+from plait.wire.native.requests.subscriptions import FetchMatching
+from plait.wire.native.responses import Fetched, Ok, read_result
 
 FETCH_BYTES = 1024 * 1024
 """Bytes requested per FETCH."""

@@ -21,7 +21,7 @@ from plait.client.topics.reader import FetcherSet, Position, locate
 from plait.client.topics.subscription import Subscription
 from plait.wire.errors import PlaitError, StaleGeneration
 from plait.wire.filters import Filter
-from plait.wire.requests import Commit, MemberCommit
+from plait.wire.native.requests.core import Commit, MemberCommit
 
 SESSION_S = 10.0
 """Default session timeout, after which a member without heartbeats is considered dead."""

@@ -18,8 +18,8 @@ import anyio
 from plait.client.network.connection import Connection, closed_error
 from plait.client.network.metadata import PinnedTopic
 from plait.wire.errors import PlaitError, StaleGeneration
-from plait.wire.requests import Heartbeat, Join, Leave
-from plait.wire.responses import Assigned, Empty
+from plait.wire.native.requests.core import Heartbeat, Join, Leave
+from plait.wire.native.responses import Assigned, Empty
 
 HEARTBEAT_WAIT_S = 5.0
 """Maximum long-poll time of a heartbeat."""

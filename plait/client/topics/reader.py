@@ -18,8 +18,8 @@ from plait.client.network.metadata import PinnedTopic
 from plait.client.topics.fetcher import Chunk, Fetcher
 from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
-from plait.wire.requests import Locate
-from plait.wire.responses import Located
+from plait.wire.native.requests.core import Locate
+from plait.wire.native.responses import Located
 
 Position = int | datetime | Literal["beginning", "end"]
 """A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""

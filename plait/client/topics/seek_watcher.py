@@ -11,10 +11,10 @@ from typing import Protocol
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.metadata import PinnedTopic
 from plait.client.runtime.backoff import Backoff
-from plait.wire.kinds import FEATURE_SEEK
-from plait.wire.requests import Committed
-from plait.wire.responses import Ok, Positioned, Positions, read_result
-from plait.wire.subscribing import Position
+from plait.wire.native.features import FEATURE_SEEK
+from plait.wire.native.requests.core import Committed
+from plait.wire.native.requests.subscriptions import Position
+from plait.wire.native.responses import Ok, Positioned, Positions, read_result
 
 SEEK_WAIT_MS = 60_000
 """Long-poll timeout of a POSITION request."""

@@ -15,9 +15,9 @@ from plait.client.settings import Named, plain_settings, warn_if_missing
 from plait.client.topics.reader import Position, encode_position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
-from plait.wire.requests import Subscriptions
-from plait.wire.responses import Described, Empty, Listed, Positions
-from plait.wire.subscribing import ChangeSubscription, Seek, Subscribe, Unsubscribe
+from plait.wire.native.requests.core import Subscriptions
+from plait.wire.native.requests.subscriptions import ChangeSubscription, Seek, Subscribe, Unsubscribe
+from plait.wire.native.responses import Described, Empty, Listed, Positions
 
 SubscriptionKind = Literal["stream", "shared"]
 

@@ -21,10 +21,10 @@ from plait.client.topics.reader import Position, Reader, locate
 from plait.client.topics.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
 from plait.wire.filters import Filter
-from plait.wire.kinds import POSITIONS_MAX
-from plait.wire.requests import Commit, MemberCommit
-from plait.wire.responses import Empty, Located
-from plait.wire.transactions import CommitInTransaction
+from plait.wire.native.features import POSITIONS_MAX
+from plait.wire.native.requests.core import Commit, MemberCommit
+from plait.wire.native.requests.transactions import CommitInTransaction
+from plait.wire.native.responses import Empty, Located
 
 C = TypeVar("C", bound=Commit | MemberCommit | CommitInTransaction)
 AUTO_COMMIT_S = 1.0

@@ -6,7 +6,7 @@ import sys
 import traceback
 from pathlib import Path
 
-from plait.wire.builder import encode_batch
+from plait.wire.batch import encode_batch
 from tests.compat import outputs, scenario
 from tests.compat.processes import RELEASES, Broker, Version, wait_until
 from tests.compat.recorded import ANY, NAMESPACES, REOPENED_AT_S, WRITTEN_AT_S, pack_data, unpack_data

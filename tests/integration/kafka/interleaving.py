@@ -3,7 +3,7 @@
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.produce import PRODUCE
 from plait.wire.batch import encode_batch
-from plait.wire.header import transactional
+from plait.wire.batch.header import transactional
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.test_transactions import RawProducer
 

@@ -7,7 +7,7 @@ import plait
 from gateways.kafka.errors import Code
 from plait.cli import app
 from plait.wire.batch import HEADER_BYTES, encode_batch, read_header
-from plait.wire.sparse_batch import _with_header
+from plait.wire.batch.sparse import _with_header
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.compressible import assert_values, produce_one_batch, value
 from tests.integration.kafka.test_produce import produce

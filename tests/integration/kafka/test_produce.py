@@ -14,7 +14,7 @@ from gateways.kafka.produce import BATCHES_MAX
 from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from plait.wire.batch import CODECS, encode_batch
-from plait.wire.header import with_max_timestamp
+from plait.wire.batch.header import with_max_timestamp
 from tests.integration.amqp.broker import wait_until
 
 VALUES = [b"value %d" % n * 10 for n in range(200)]

@@ -26,8 +26,8 @@ from node.partition.publish import Publish
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header
-from plait.wire.delivery import Delivery, read_delivery
 from plait.wire.errors import NotLeader
+from plait.wire.headers.delivery import Delivery, read_delivery
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Role, RoleChange
 from replication.runtime.actor import Host

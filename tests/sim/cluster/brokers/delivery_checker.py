@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from node.records.entries import batch_of, read_envelope
 from node.structures.ranges import Range
 from plait.wire.batch import iterate
-from plait.wire.delivery import Delivery, read_delivery
+from plait.wire.headers.delivery import Delivery, read_delivery
 from replication.machine.interface import Entry
 from tests.sim.cluster.brokers.leases import LeaseChecker
 

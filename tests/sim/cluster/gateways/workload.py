@@ -13,7 +13,7 @@ import trio
 from node.broker.exchanges.publisher import Destinations
 from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
-from plait.wire.builder import Headers
+from plait.wire.batch.builder import Headers
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 from tests.sim.cluster.brokers.process import BrokerProcess

@@ -21,7 +21,7 @@ from cluster.model.definition_commands import (
     Unbind,
 )
 from cluster.model.features import FEATURES
-from plait.wire.exchanges import PREDECLARED
+from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.passwords import hash_password
 
 HOSTS = st.sampled_from(["/", "v", "nowhere"])

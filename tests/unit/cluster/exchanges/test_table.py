@@ -23,7 +23,7 @@ from cluster.model.definition_commands import (
 from cluster.model.features import PARITY_FEATURE
 from cluster.model.field_tables import ARGUMENTS_BYTES_MAX
 from plait.wire import errors
-from plait.wire.exchanges import PREDECLARED
+from plait.wire.native.requests.exchanges import PREDECLARED
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 

@@ -11,7 +11,7 @@ from cluster.model.dead_letter_counts import (
     cycle_queues,
     read_counts,
 )
-from plait.wire.dead_letters import Death, died
+from plait.wire.headers.dead_letters import Death, died
 
 
 def history(*events):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import trio
 
-from plait.wire import responses
-from plait.wire.declaration import Request
-from plait.wire.frames import FrameReader
-from plait.wire.requests import Hello, Ping
+from plait.wire.native import responses
+from plait.wire.native.declaration import Request
+from plait.wire.native.frames import FrameReader
+from plait.wire.native.requests.core import Hello, Ping
 from tests.unit.gateways.native.scripted import frame
 
 

@@ -16,12 +16,12 @@ from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session
 from node.broker import TopicInfo
 from node.broker.auth.access_control import AccessControl
-from plait.wire import responses
 from plait.wire.batch import BatchLimits, encode_batch
-from plait.wire.declaration import Request
 from plait.wire.errors import BadRequest, PlaitError
-from plait.wire.frames import FrameReader, encode_frame
-from plait.wire.requests import Hello
+from plait.wire.native import responses
+from plait.wire.native.declaration import Request
+from plait.wire.native.frames import FrameReader, encode_frame
+from plait.wire.native.requests.core import Hello
 from replication.runtime.promise import Promise
 
 

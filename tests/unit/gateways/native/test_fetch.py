@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire import requests, responses
 from plait.wire.batch import BatchLimits
-from plait.wire.declaration import Request
 from plait.wire.errors import NotFound
-from plait.wire.responses import Ok
-from plait.wire.subscribing import FetchMatching
+from plait.wire.native import responses
+from plait.wire.native.declaration import Request
+from plait.wire.native.requests import core
+from plait.wire.native.requests.subscriptions import FetchMatching
+from plait.wire.native.responses import Ok
 from replication.runtime.promise import Promise
 from tests.unit.gateways.native.scripted import Asked, Fetched, ScriptedBroker, Talk, batch, errors, give
 
@@ -26,7 +27,7 @@ def talking(reads: int = 2, **limits: int) -> Talk:
 
 def fetches(first: int, count: int, wait_ms: int = 50) -> list[Request]:
     """Build fetches whose partition equals their correlation id."""
-    return [requests.Fetch(number, "t", number, 0, 10, wait_ms) for number in range(first, first + count)]
+    return [core.Fetch(number, "t", number, 0, 10, wait_ms) for number in range(first, first + count)]
 
 
 def asked(talk: Talk, since: int = 0) -> list[tuple[int, int, int]]:

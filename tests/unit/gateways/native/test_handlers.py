@@ -4,9 +4,9 @@ import pytest
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.handlers.table import HANDLERS
-from plait.wire.declaration import Request, request
-from plait.wire.layouts import REQUESTS
-from plait.wire.requests import Ping
+from plait.wire.native.declaration import Request, request
+from plait.wire.native.parser import REQUESTS
+from plait.wire.native.requests.core import Ping
 
 
 def test_every_request_has_a_handler():

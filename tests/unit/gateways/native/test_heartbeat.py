@@ -8,8 +8,9 @@ from trio.testing import MockClock
 
 import plait
 from plait.client.network.environment import ClientEnvironment
-from plait.wire import requests, responses
-from plait.wire.kinds import OPTION_HEARTBEAT
+from plait.wire.native import responses
+from plait.wire.native.features import OPTION_HEARTBEAT
+from plait.wire.native.requests import core
 from tests.integration.test_cluster_simulated import ClientStream
 from tests.unit.gateways.native.raw import RawClient
 from tests.unit.gateways.native.scripted import Published, ScriptedAttachment, batch
@@ -18,7 +19,7 @@ from tests.unit.gateways.native.test_server import Served, served
 
 async def negotiate(server: Served, expected_ms: int | None = 60_000) -> RawClient:
     client = await server.connect()
-    welcome = await client.ask(requests.Hello(1, options={OPTION_HEARTBEAT: True}))
+    welcome = await client.ask(core.Hello(1, options={OPTION_HEARTBEAT: True}))
     assert isinstance(welcome, responses.Welcome)
     assert welcome.limits.get("heartbeat_timeout_ms") == expected_ms
     return client
@@ -37,7 +38,7 @@ async def test_silent_consumer_is_detached(autojump_clock: MockClock, lease_s: i
         attachment = ScriptedAttachment(server.broker)
         server.broker.answers = {"attach": attachment, "detach": None}
         client = await negotiate(server)
-        await client.ask(requests.Consume(2, 1, "jobs", "", 10, lease_s * 1_000))
+        await client.ask(core.Consume(2, 1, "jobs", "", 10, lease_s * 1_000))
         await trio.sleep(timeout_s - 1)
         assert attachment.detached == 0
         await trio.sleep(10)
@@ -86,8 +87,8 @@ async def test_throttled_client_gets_heartbeats(autojump_clock: MockClock) -> No
     async with served(heartbeat_timeout_s=2) as server:
         server.broker.answers = {"publish": Published(throttle_ms=20_000)}
         client = await negotiate(server, 2_000)
-        await client.ask(requests.Publish(2, "jobs", 0), batch())
-        await client.send(requests.Ping(3))
+        await client.ask(core.Publish(2, "jobs", 0), batch())
+        await client.send(core.Ping(3))
         heartbeats = 0
         while (answer := await client.hear()) == responses.Ok(0, [], memoryview(b"")):
             heartbeats += 1

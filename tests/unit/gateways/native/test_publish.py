@@ -5,15 +5,15 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from plait.wire import requests
 from plait.wire.errors import BatchInvalid, Overloaded
-from plait.wire.kinds import OPTION_LEADERS
-from plait.wire.responses import Failed, Ok
+from plait.wire.native.features import OPTION_LEADERS
+from plait.wire.native.requests import core
+from plait.wire.native.responses import Failed, Ok
 from tests.unit.gateways.native.scripted import Published, Talk, batch, frame, give
 
 
 def publish(talk: Talk, correlation: int, partition: int = 0, name: str = "orders") -> None:
-    talk.session.receive(frame(requests.Publish(correlation, name, partition), batch()))
+    talk.session.receive(frame(core.Publish(correlation, name, partition), batch()))
 
 
 def correlations(talk: Talk) -> list[int]:
@@ -22,7 +22,7 @@ def correlations(talk: Talk) -> list[int]:
 
 def test_wait_ms_is_passed_to_the_broker() -> None:
     talk = Talk()
-    talk.session.receive(frame(requests.Publish(2, "orders", -1, wait_ms=250), batch()))
+    talk.session.receive(frame(core.Publish(2, "orders", -1, wait_ms=250), batch()))
     assert talk.broker.asked[0].arguments[4] == 250
 
 
@@ -30,7 +30,7 @@ def test_publish_response_has_partition_and_offset() -> None:
     talk = Talk()
     talk.broker.answers = {"publish": Published(2, 17, 1_000, 0, True)}
     sent = batch(b"a", b"b")
-    assert talk.say(requests.Publish(2, "orders", -1), payload=sent) == [
+    assert talk.say(core.Publish(2, "orders", -1), payload=sent) == [
         Ok(2, [2, 17, 1_000, 0, True], memoryview(b""))
     ]
     name, partition, payload, client, wait_ms, _ = talk.broker.asked[0].arguments
@@ -45,8 +45,8 @@ def test_leader_hint_is_sent_when_negotiated() -> None:
     talk = Talk(hello=False)
     talk.broker.answers = {"publish": Published(2, 17, 1_000, 0, True)}
     talk.broker.leader_elsewhere = lambda name, partition: (3, f"{name}-{partition}:4150")  # type: ignore[attr-defined]
-    talk.say(requests.Hello(1, options={OPTION_LEADERS: True}))
-    (told,) = talk.say(requests.Publish(2, "orders", -1), payload=batch(b"a"))
+    talk.say(core.Hello(1, options={OPTION_LEADERS: True}))
+    (told,) = talk.say(core.Publish(2, "orders", -1), payload=batch(b"a"))
     assert isinstance(told, Ok)
     assert told.fields == [2, 17, 1_000, 0, True, 3, "orders-2:4150"]
 
@@ -86,9 +86,7 @@ def test_immediate_error_keeps_response_order() -> None:
 def test_in_flight_limit_pauses_reading_until_half_drains() -> None:
     size = len(batch())
     talk = Talk(publish_in_flight_bytes=4 * size)
-    talk.session.receive(
-        b"".join(frame(requests.Publish(number, "orders", 0), batch()) for number in range(2, 12))
-    )
+    talk.session.receive(b"".join(frame(core.Publish(number, "orders", 0), batch()) for number in range(2, 12)))
     assert len(talk.broker.asked) == 5
     assert talk.session.publishing.in_flight_bytes == 5 * size
     assert talk.session.reading_paused
@@ -114,8 +112,8 @@ def test_longest_throttle_is_applied_once() -> None:
 
 def test_small_batch_does_not_pin_the_receive_buffer() -> None:
     talk = Talk()
-    large = frame(requests.Publish(2, "orders", 0), batch(bytes(100_000)))
-    talk.session.receive(large + frame(requests.Publish(3, "orders", 0), batch(b"small")))
+    large = frame(core.Publish(2, "orders", 0), batch(bytes(100_000)))
+    talk.session.receive(large + frame(core.Publish(3, "orders", 0), batch(b"small")))
     kept_large, kept_small = (each.arguments[2] for each in talk.broker.asked)
     assert len(kept_large.obj) > 100_000
     assert len(kept_small.obj) == len(kept_small)

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from node.broker import SubscriptionInfo
 from node.coordinator.seek_watchers import Position as Where
-from plait.wire import requests, responses
-from plait.wire.responses import Ok
-from plait.wire.subscribing import FetchMatching, Position, Seek, Subscribe, Unsubscribe
+from plait.wire.native import responses
+from plait.wire.native.requests import core
+from plait.wire.native.requests.subscriptions import FetchMatching, Position, Seek, Subscribe, Unsubscribe
+from plait.wire.native.responses import Ok
 from tests.unit.gateways.native.scripted import Talk
 
 
 def in_namespace(**answers: object) -> Talk:
     talk = Talk(hello=False)
     talk.broker.answers = {f"subscriptions.{name}": answer for name, answer in answers.items()}
-    talk.say(requests.Hello(1, namespace="ns"))
+    talk.say(core.Hello(1, namespace="ns"))
     return talk
 
 
@@ -44,7 +45,7 @@ def test_namespace_is_added_and_stripped() -> None:
 
 def test_a_shared_subscription_is_consumed_by_its_full_name() -> None:
     talk = in_namespace()
-    talk.say(requests.Consume(2, 1, "t", "s", 5, 0), requests.Consume(3, 2, "q", "", 5, 0))
+    talk.say(core.Consume(2, 1, "t", "s", 5, 0), core.Consume(3, 2, "q", "", 5, 0))
     assert [each.arguments[:2] for each in talk.broker.calls("attach")] == [("ns.t", "ns.s"), ("ns.q", "")]
 
 

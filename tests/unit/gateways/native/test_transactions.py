@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from cluster.transactions.table import Decision, ProducerEpoch
 from plait.wire.errors import Unavailable
-from plait.wire.responses import Ok
-from plait.wire.transactions import BeginTransaction, EndTransaction
+from plait.wire.native.requests.transactions import BeginTransaction, EndTransaction
+from plait.wire.native.responses import Ok
 from tests.unit.gateways.native.scripted import Talk, error_of, errors
 
 

@@ -16,8 +16,8 @@ from node.coordinator.group_offsets import GroupOffset, encode_commits
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, assigned, read_header
+from plait.wire.batch.header import transactional
 from plait.wire.errors import BadRequest, OutcomeUnknown, PlaitError, ProducerFenced, TransactionAborted
-from plait.wire.header import transactional
 from replication.machine.interface import Entry, run_steps
 from tests.unit.node.memory_log import command_entry
 

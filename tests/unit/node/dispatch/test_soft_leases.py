@@ -20,8 +20,8 @@ from node.partition.browse_cursor import StateSpan, by_delivery
 from node.partition.mailbox import Attach
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.wire.delivery import Delivery
 from plait.wire.errors import InUse
+from plait.wire.headers.delivery import Delivery
 from replication.machine.interface import run_steps
 from tests.unit.node.soft_queue import LEASES_MS, PREFETCH, Queue, commands_of, soft_queue
 

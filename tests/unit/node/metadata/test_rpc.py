@@ -15,7 +15,7 @@ from cluster.model.commands import (
     encode_command,
 )
 from node.metadata.rpc import _decode, _encode
-from plait.wire.frames import decode_plain, encode_plain
+from plait.wire.native.frames import decode_plain, encode_plain
 
 COMMANDS: list[Command] = [
     Bootstrap("c", 1),

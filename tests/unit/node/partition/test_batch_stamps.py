@@ -9,7 +9,7 @@ from node.records.decompress import DECODED_BYTES_MAX
 from node.records.entries import batch_of
 from node.records.validation import check_batch
 from plait.wire.batch import BatchBuilder, BatchLimits, encode_batch, read_header, validate
-from plait.wire.header import with_max_timestamp
+from plait.wire.batch.header import with_max_timestamp
 from tests.unit.node.partition.test_forward_retries import Leader
 
 

@@ -20,7 +20,7 @@ from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import NotFound, Overloaded, PlaitError, StorageDamaged
-from plait.wire.fields import I63_MAX
+from plait.wire.native.fields import I63_MAX
 from replication.machine.interface import run_steps
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog

@@ -12,7 +12,7 @@ from node.partition.mailbox import Alarm
 from node.partition.publish import Publish
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.batch import BatchBuilder, read_header
-from plait.wire.delivery import Delivery
+from plait.wire.headers.delivery import Delivery
 from tests.unit.node.partition.test_settings_barrier import Queue
 
 

@@ -20,9 +20,9 @@ from node.records.entries import Command
 from node.state import dedup
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, read_header
-from plait.wire.delivery import Delivery
+from plait.wire.batch.header import transactional
 from plait.wire.errors import BadRequest, Overloaded, Unavailable
-from plait.wire.header import transactional
+from plait.wire.headers.delivery import Delivery
 from replication.machine.interface import Entry
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.partition import test_delayed_delivery as deliveries

@@ -14,9 +14,9 @@ from node.records.entries import Command
 from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header
+from plait.wire.batch.header import transactional
+from plait.wire.batch.sparse import retain_records
 from plait.wire.errors import OffsetOutOfRange, StorageDamaged
-from plait.wire.header import transactional
-from plait.wire.sparse_batch import retain_records
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, claiming, command_entry, entry_with

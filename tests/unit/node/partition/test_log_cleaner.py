@@ -24,8 +24,8 @@ from node.records.validation import check_keys
 from node.state import compaction
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, Record, iterate, read_header
+from plait.wire.batch.header import transactional
 from plait.wire.errors import BatchInvalid
-from plait.wire.header import transactional
 from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
 from tests.sim.disk import SimDisk

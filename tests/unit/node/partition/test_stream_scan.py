@@ -13,8 +13,7 @@ from node.records.rewrite import strip_entry
 from node.records.stream_ids import NOT_ABOVE_TOP, Append, Trim, implicit_id
 from node.state.forward_dedup import NO_FORWARD_ID, incarnation_of
 from node.state.machine import PartitionState
-from plait.wire import builder
-from plait.wire.batch import assigned, read_header
+from plait.wire.batch import assigned, builder, read_header
 from replication.machine.interface import Entry
 
 NODE = incarnation_of(1, 1)

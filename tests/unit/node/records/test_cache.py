@@ -157,7 +157,7 @@ async def test_decode_error_in_a_thread_reaches_the_caller() -> None:
 
 
 async def test_sequential_reader_decompresses_a_large_batch_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("plait.wire.records.SECTION_BYTES", 100_000)
+    monkeypatch.setattr("plait.wire.batch.records.SECTION_BYTES", 100_000)
     expected = [b"%d" % offset * 20_000 for offset in range(60)]
     log = MemoryLog([batch_entry(1, 0, *expected, compression="snappy")])
     limits: list[int] = []

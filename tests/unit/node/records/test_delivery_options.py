@@ -10,8 +10,8 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.delivery_options import OptionRun, option_runs_of, resolve_attributes
 from plait.wire.batch import BatchBuilder, read_header
-from plait.wire.delivery import Delivery
 from plait.wire.errors import BadRequest
+from plait.wire.headers.delivery import Delivery
 
 PLAIN = QueueSettings()
 NOW = 1_000_000

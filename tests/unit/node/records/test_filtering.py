@@ -13,8 +13,8 @@ from node.partition.fetch import Fetched
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.filtering import SLICE_RECORDS, ScanPacer, filter_batch, matcher_of, unmatched_ranges
 from plait.wire.batch import BatchBuilder, BatchLimits, Record, assigned, iterate, read_header, validate
+from plait.wire.batch.sparse import retain_records
 from plait.wire.filters import Filter
-from plait.wire.sparse_batch import retain_records
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise
 from tests.unit.node.memory_log import claiming

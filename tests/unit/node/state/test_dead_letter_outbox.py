@@ -31,10 +31,10 @@ from node.state.dead_letter_outbox import (
     producer_of,
 )
 from plait.wire.batch import BatchBuilder, check_records, checksum, decompress_body, iterate, read_header
-from plait.wire.checks import TIMESTAMP_MS_MAX
-from plait.wire.dead_letters import Death, died, read_deaths, unseen_deaths
-from plait.wire.delivery import Delivery, read_delivery
-from plait.wire.header import HEADER_BYTES
+from plait.wire.batch.checks import TIMESTAMP_MS_MAX
+from plait.wire.batch.header import HEADER_BYTES
+from plait.wire.headers.dead_letters import Death, died, read_deaths, unseen_deaths
+from plait.wire.headers.delivery import Delivery, read_delivery
 from replication.machine.interface import Entry, Range
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, entry_with

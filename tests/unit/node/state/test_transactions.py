@@ -16,8 +16,8 @@ from node.state.machine import PartitionState
 from node.state.transactions import LEVEL_6_LIMITS
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchBuilder, assigned, read_header
+from plait.wire.batch.header import transactional
 from plait.wire.errors import BadRequest, TransactionAborted
-from plait.wire.header import transactional
 from replication.machine.interface import Entry
 from tests.sampling import sampled
 from tests.unit.node.memory_log import command_entry

@@ -26,8 +26,8 @@ from node.delivery.record_state import HELD
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder
+from plait.wire.batch.header import transactional
 from plait.wire.errors import OutcomeUnknown, PlaitError
-from plait.wire.header import transactional
 from replication.machine.interface import run_steps
 from tests.unit.node.memory_log import command_entry, entry_with
 

@@ -17,12 +17,11 @@ import anyio
 
 from plait.wire import Buffer
 from plait.wire.batch import RecordRun, assign, decompress_body, positions, read_header, run_of
-from plait.wire.declaration import Request
 from plait.wire.errors import NotFound, NotLeader, PlaitError, SequenceOutOfOrder
-from plait.wire.frames import FrameReader
-from plait.wire.layouts import parse_request
-from plait.wire.queue_admin import Purge
-from plait.wire.requests import (
+from plait.wire.native.declaration import Request
+from plait.wire.native.frames import FrameReader
+from plait.wire.native.parser import parse_request
+from plait.wire.native.requests.core import (
     Cancel,
     Commit,
     Committed,
@@ -39,7 +38,8 @@ from plait.wire.requests import (
     Publish,
     Settle,
 )
-from plait.wire.responses import Delivered, consumer_gone, deliver, failed, ok, welcome
+from plait.wire.native.requests.queue_admin import Purge
+from plait.wire.native.responses import Delivered, consumer_gone, deliver, failed, ok, welcome
 
 Verdict = str | PlaitError
 

@@ -15,10 +15,10 @@ from plait.client.network.connection import DEAD_S
 from plait.client.network.environment import ClientEnvironment
 from plait.client.publishing import accumulator
 from plait.wire.batch import read_header
-from plait.wire.declaration import Request
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
-from plait.wire.kinds import FEATURE_SEEN, FEATURE_WAIT
-from plait.wire.requests import Commit, Consume, Create, Delete, Describe, Ping, Publish, Settle
+from plait.wire.native.declaration import Request
+from plait.wire.native.features import FEATURE_SEEN, FEATURE_WAIT
+from plait.wire.native.requests.core import Commit, Consume, Create, Delete, Describe, Ping, Publish, Settle
 from tests.unit.plait.client.peer import Peer, Verdict
 
 

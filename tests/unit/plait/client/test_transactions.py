@@ -8,11 +8,11 @@ import trio.testing
 
 import plait
 from plait.wire import Buffer
-from plait.wire.declaration import Request
 from plait.wire.errors import PlaitError
-from plait.wire.requests import Publish
-from plait.wire.responses import ok
-from plait.wire.transactions import BeginTransaction, EndTransaction
+from plait.wire.native.declaration import Request
+from plait.wire.native.requests.core import Publish
+from plait.wire.native.requests.transactions import BeginTransaction, EndTransaction
+from plait.wire.native.responses import ok
 from tests.unit.plait.client.peer import Peer, PeerStream, Verdict
 from tests.unit.plait.client.test_client import connect
 

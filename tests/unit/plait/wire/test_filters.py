@@ -9,9 +9,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from plait.wire.batch import BatchBuilder, decompress_body, iterate, read_header
+from plait.wire.batch.records import Record
 from plait.wire.errors import SettingInvalid
 from plait.wire.filters import HEADERS_MAX, PATTERN_BYTES_MAX, Filter, Matcher, Pattern, filter_from
-from plait.wire.records import Record
 
 WORDS = st.sampled_from(["a", "b", "", "ab"])
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from plait.wire.frames import encode_plain
+from plait.wire.native.frames import encode_plain
 from replication.peers.auth import ACCEPTOR, DIALER, NONCE, PROOF, Authenticator, ClusterKey
 from replication.peers.protocol import CONTROL, Hello, Identity, Refusal, Welcome, confirm_header
 

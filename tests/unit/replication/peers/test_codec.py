@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
-from plait.wire.frames import FrameReader
+from plait.wire.native.frames import FrameReader
 from replication.machine.interface import Entry
 from replication.peers.codec import (
     COPY_BYTES,

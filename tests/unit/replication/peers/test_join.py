@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire.frames import FrameReader
+from plait.wire.native.frames import FrameReader
 from replication.peers.join import (
     JOIN,
     MAGIC,

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
-from plait.wire.frames import FrameReader, encode_frame
+from plait.wire.native.frames import FrameReader, encode_frame
 from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import (
     BULK,

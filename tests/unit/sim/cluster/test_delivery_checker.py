@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from plait.wire.delivery import Delivery
+from plait.wire.headers.delivery import Delivery
 from tests.sim.cluster.brokers.delivery_checker import DeliveryChecker
 from tests.sim.cluster.brokers.leases import LeaseChecker
 from tests.unit.node.memory_log import batch_entry

@@ -9,10 +9,10 @@ import pytest
 from plait.client.network.protocol import ConnectionCore, ConnectionEnded, Event, ResponseReceived
 from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, UnsupportedVersion
-from plait.wire.frames import FrameReader
-from plait.wire.layouts import parse_request
-from plait.wire.requests import Describe, Hello, Ping
-from plait.wire.responses import (
+from plait.wire.native.frames import FrameReader
+from plait.wire.native.parser import parse_request
+from plait.wire.native.requests.core import Describe, Hello, Ping
+from plait.wire.native.responses import (
     ConsumerGone,
     Deliver,
     Delivered,

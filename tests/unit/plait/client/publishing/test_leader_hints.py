@@ -14,9 +14,9 @@ import trio.testing
 import plait
 from plait.client.network.environment import ClientEnvironment
 from plait.client.publishing.leaders import LEADER_AFTER_FORWARDS, LEADER_RETRY_S
-from plait.wire.declaration import Request
 from plait.wire.errors import NotLeader
-from plait.wire.requests import Publish
+from plait.wire.native.declaration import Request
+from plait.wire.native.requests.core import Publish
 from tests.unit.plait.client.peer import PeerCluster, Verdict
 
 

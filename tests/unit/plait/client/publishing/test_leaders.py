@@ -15,8 +15,8 @@ from plait.client.network.environment import ClientEnvironment
 from plait.client.network.failover import Failover
 from plait.wire import Buffer
 from plait.wire.errors import NotLeader
-from plait.wire.requests import Consume, Publish, Settle
-from plait.wire.responses import ok
+from plait.wire.native.requests.core import Consume, Publish, Settle
+from plait.wire.native.responses import ok
 from tests.unit.plait.client.peer import PeerCluster
 
 

@@ -19,7 +19,7 @@ from plait.wire.errors import (
     StorageFull,
     TimedOut,
 )
-from plait.wire.responses import Published
+from plait.wire.native.responses import Published
 
 EMPTY_BATCH = bytes(61)
 FOREVER_S = 1e9

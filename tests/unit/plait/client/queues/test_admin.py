@@ -8,10 +8,10 @@ import pytest
 import trio.testing
 
 import plait
-from plait.wire.declaration import Request
-from plait.wire.kinds import FEATURE_ID
-from plait.wire.queue_admin import Purge
-from plait.wire.requests import Delete, Hello
+from plait.wire.native.declaration import Request
+from plait.wire.native.features import FEATURE_ID
+from plait.wire.native.requests.core import Delete, Hello
+from plait.wire.native.requests.queue_admin import Purge
 from tests.unit.plait.client.peer import Peer, Verdict
 from tests.unit.plait.client.test_client import connect, first_of
 

@@ -1,0 +1,123 @@
+"""Removes records from a batch while preserving the offsets, timestamps and bytes of the others.
+
+As with Kafka's log cleaner, the base offset and last offset delta are kept, so the batch covers the same offset
+range with a lower record count.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import chain
+
+from fastcrc import crc32
+
+from plait.wire import Buffer
+from plait.wire.batch.compression import compress, compress_chunks
+from plait.wire.batch.header import COVERED, HEADER_BYTES, LENGTH_END, START, BatchHeader, read_header
+from plait.wire.batch.records import (
+    DECOMPRESSED_BYTES_MAX,
+    ENCODED_RECORD_BYTES_MAX,
+    as_bytes,
+    positions,
+    sections,
+)
+from plait.wire.batch.varint import read_varint
+from plait.wire.errors import BatchInvalid
+
+
+def has_gaps(header: BatchHeader) -> bool:
+    """Return whether records were removed from the batch."""
+    return header.count != header.last_offset_delta + 1
+
+
+def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> Sequence[int]:
+    """Return each record's offset delta in a decompressed batch. `starts` is the result of `positions(body)`.
+
+    Raises BatchInvalid, including for a wrong record count: older brokers stored compressed batches unchecked.
+    """
+    if len(starts) - 1 != header.count:
+        raise BatchInvalid(f"the batch says that it has {header.count} records, and has {len(starts) - 1}")
+    if not has_gaps(header):
+        return range(header.count)
+    data = as_bytes(body)
+    deltas = []
+    for start in starts[:-1]:
+        _, at = read_varint(data, start)
+        _, at = read_varint(data, at + 1)  # skip the attributes byte
+        delta, _ = read_varint(data, at)
+        deltas.append(delta)
+    return deltas
+
+
+def retain_records(
+    buffer: Buffer, kept: Sequence[tuple[int, int]], max_bytes: int = DECOMPRESSED_BYTES_MAX
+) -> bytes | None:
+    """Rewrite a batch with only the records in `kept`, or return None if no record would be removed.
+
+    `kept` holds sorted, disjoint, inclusive offset ranges. The result may have no records. `max_bytes` limits
+    decompression. Raises BatchInvalid, also if the result would be larger than any published batch.
+    """
+    header = read_header(buffer)
+    if header.is_control:
+        return None
+    count = 0
+
+    def retained() -> Iterator[bytes]:
+        nonlocal count
+        for body, section in parts:
+            records, data = _retain(body, section, kept)
+            count += records
+            yield data
+
+    parts = sections(buffer, header, max_bytes)
+    body, section = next(parts)
+    if section is header:
+        count, data = _retain(body, header, kept)
+        return None if count == header.count else _with_header(header, compress(header.compression, data), count)
+    parts = chain([(body, section)], parts)
+    compressed = bytearray()
+    for chunk in compress_chunks(header.compression, retained()):
+        compressed += chunk
+        if len(compressed) > ENCODED_RECORD_BYTES_MAX:  # the producer compressed far better
+            raise BatchInvalid(f"rewritten, the batch at offset {header.base_offset} would be too large")
+    return None if count == header.count else _with_header(header, bytes(compressed), count)
+
+
+def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) -> tuple[int, bytes]:
+    """Return the number and the bytes of a section's records in `kept`."""
+    starts = positions(body)
+    deltas = offset_deltas(body, header, starts)
+    chunks: list[memoryview] = []
+    count = 0
+    base = header.base_offset
+    for at in range(bisect_left(kept, base + deltas[0], key=_last), len(kept)) if deltas else ():
+        first, last = kept[at]
+        if first > base + deltas[-1]:
+            break
+        low, high = bisect_left(deltas, first - base), bisect_right(deltas, last - base)
+        if low < high:
+            chunks.append(memoryview(body)[starts[low] : starts[high]])
+            count += high - low
+    return count, b"".join(chunks)
+
+
+def _with_header(header: BatchHeader, records: bytes, count: int) -> bytes:
+    covered = COVERED.pack(
+        header.attributes,
+        header.last_offset_delta,
+        header.base_timestamp_ms,
+        header.max_timestamp_ms,
+        header.producer_id,
+        header.producer_epoch,
+        header.base_sequence,
+        count,
+    )
+    crc = crc32.iscsi(records, crc32.iscsi(covered))
+    length = HEADER_BYTES - LENGTH_END + len(records)
+    start = START.pack(header.base_offset, length, header.leader_epoch, header.magic, crc)
+    return b"".join((start, covered, records))
+
+
+def _last(kept: tuple[int, int]) -> int:
+    return kept[1]

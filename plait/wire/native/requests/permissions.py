@@ -1,0 +1,51 @@
+"""Requests that manage permissions and namespaces. A namespace of "" is the default namespace."""
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from plait.wire.native.declaration import Request, request
+from plait.wire.native.fields import texts
+
+PATTERNS_MAX = 100
+"""Maximum patterns for each right in one request."""
+
+
+_PATTERNS = texts(PATTERNS_MAX)
+
+
+@request(95, "GRANT")
+class GrantPermissions(Request):
+    """Add patterns to a user's permissions. The response lists the user's permissions by namespace."""
+
+    user: str
+    namespace: str
+    read: Annotated[Sequence[str], _PATTERNS]
+    write: Annotated[Sequence[str], _PATTERNS]
+    configure: Annotated[Sequence[str], _PATTERNS]
+
+
+@request(96, "REVOKE")
+class RevokePermissions(GrantPermissions):
+    """Remove patterns."""
+
+    everything: bool
+    """Whether to remove all patterns in the namespace, whichever are given."""
+
+
+@request(97, "CREATE_NAMESPACE")
+class CreateNamespace(Request):
+    """Register a namespace. The response is a map with the `adopted` queues and topics."""
+
+    name: str
+    adopt: bool
+    """Whether existing queues and topics with the namespace's prefix may become part of it."""
+
+
+@request(98, "NAMESPACES", read_only=True)
+class ListNamespaces(Request):
+    """List the registered namespaces."""
+
+
+@request(99, "DELETE_NAMESPACE")
+class DeleteNamespace(Request):
+    name: str
