@@ -31,7 +31,7 @@ from cluster.model.commands import (
     ResizeTopic,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
-from cluster.model.features import FEATURES, PARITY_FEATURE
+from cluster.model.features import FEATURES, LEVEL_7
 from cluster.model.key_commands import KeyCommand, RewindTime
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -652,7 +652,7 @@ class Node:
     def _rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""
         metadata, strings = self.metadata, self.replicas.string_replica
-        if metadata.catalogue.features < PARITY_FEATURE:
+        if metadata.catalogue.features < LEVEL_7:
             return
         if metadata.replica.ready and self.clock.status.must_rewind(
             metadata.catalogue.log_time_ms, self.clock.wall_ms()

@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
-from cluster.model.features import DEFINITIONS_FEATURE, PARITY_FEATURE
+from cluster.model.features import LEVEL_3, LEVEL_7
 from cluster.model.topic_settings import REPLICAS_MAX, Check, QueueSettings, Settings, integer_check
 from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
@@ -52,7 +52,7 @@ def _setting(
     unit: str,
     description: str,
     overridden_by: str = "",
-    since: int = DEFINITIONS_FEATURE,
+    since: int = LEVEL_3,
 ) -> Any:
     metadata = {"check": check, "unit": unit, "description": description, "over": overridden_by, "since": since}
     return field(default=default, metadata=metadata)
@@ -65,7 +65,7 @@ def _number(
     unit: str,
     description: str,
     overridden_by: str = "",
-    since: int = DEFINITIONS_FEATURE,
+    since: int = LEVEL_3,
 ) -> Any:
     return _setting(default, integer_check(low, high, unit), unit, description, overridden_by, since)
 
@@ -143,7 +143,7 @@ class ClusterSettings:
         TRANSACTION_TIMEOUT_MS_MAX,
         "milliseconds",
         "Longest timeout that a transaction may ask for; an open transaction can delay readers for that long",
-        since=PARITY_FEATURE,
+        since=LEVEL_7,
     )
     max_backlog_records: int | None = _limit("records", "Maximum backlog per queue partition, in records")
     max_backlog_bytes: int | None = _limit("bytes", "Maximum backlog per queue partition, in bytes")

@@ -26,7 +26,7 @@ from cluster.model.definition_commands import (
     SetPermissions,
     Unbind,
 )
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.model.names import unqualified
 from plait.wire.errors import InUse, NotFound
 
@@ -48,7 +48,7 @@ class Definitions:
 
         A PlaitError leaves the state unchanged.
         """
-        self.exchanges.scale = PARITY_SCALE if features >= PARITY_FEATURE else 1
+        self.exchanges.scale = PARITY_SCALE if features >= LEVEL_7 else 1
         match command:
             case CreateVirtualHost():
                 return self.hosts.create(command)
@@ -72,7 +72,7 @@ class Definitions:
             case ConfigureFanout():
                 if command.queue and command.create:
                     # An SNS subscription, which is a binding with attributes, may come before its queue.
-                    may_be_missing = features >= PARITY_FEATURE and any(command.attributes.values())
+                    may_be_missing = features >= LEVEL_7 and any(command.attributes.values())
                     self._check_destination(command.host, command.queue, may_be_missing)
                 return self.exchanges.configure_fanout(command)
         self.hosts.find(command.host)

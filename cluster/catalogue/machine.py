@@ -44,10 +44,10 @@ from cluster.model.definition_commands import (
     DeleteVirtualHost,
 )
 from cluster.model.features import (
-    ACCOUNTING_FEATURE,
-    ACTIVATION_FEATURE,
     FIRST_FEATURE,
-    PARITY_FEATURE,
+    LEVEL_5,
+    LEVEL_6,
+    LEVEL_7,
     check_features,
 )
 from cluster.model.kafka_configs import created_by_kafka
@@ -183,10 +183,10 @@ class Catalogue:
     def features(self) -> int:
         """The highest feature level (version of the log formats) that the cluster may write.
 
-        All nodes support this level. From ACTIVATION_FEATURE on, older nodes are also barred from joining.
+        All nodes support this level. From LEVEL_5 on, older nodes are also barred from joining.
         """
         used = self.features_used
-        return used if used >= ACTIVATION_FEATURE else min(self.features_supported, ACTIVATION_FEATURE - 1)
+        return used if used >= LEVEL_5 else min(self.features_supported, LEVEL_5 - 1)
 
     @property
     def features_supported(self) -> int:
@@ -207,7 +207,7 @@ class Catalogue:
         In Kafka, two replicas survive the loss of one node. A Raft group needs three for that.
         """
         is_kafka_pair = settings.replicas == 2 and created_by_kafka(settings.attributes or {})
-        return 3 if is_kafka_pair and nodes >= 3 and self.features_used >= PARITY_FEATURE else settings.replicas
+        return 3 if is_kafka_pair and nodes >= 3 and self.features_used >= LEVEL_7 else settings.replicas
 
     def group_is_deleted(self, group: int) -> bool:
         """Return whether a Raft group's topic was deleted, so that its data may be removed.
@@ -445,7 +445,7 @@ class Catalogue:
         groups = self._topics.allocate_groups(count)
         loads = self._candidates(avoid)
         wanted, default = self.replication_factor(settings, len(loads)), self.settings.default_replicas
-        if self.features_used >= ACCOUNTING_FEATURE:
+        if self.features_used >= LEVEL_6:
             loads = [load for load in loads if load.node == pinned_node(settings)] or loads
         for group in groups:
             self._assignments.put(group, initial_assignment(place(wanted, loads, default)))
@@ -465,7 +465,7 @@ class Catalogue:
         """Apply a subscription command. Return the topic if its subscriptions changed."""
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
-        has_parity = self.features >= PARITY_FEATURE
+        has_parity = self.features >= LEVEL_7
         topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_parity)
         if topic_id:
             self._bump_version(command.log_time_ms)

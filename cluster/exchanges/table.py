@@ -22,7 +22,7 @@ from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, Na
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 
 PARITY_SCALE = 4
-"""The factor on the cluster's limits of exchanges, bindings and their attributes from PARITY_FEATURE on."""
+"""The factor on the cluster's limits of exchanges, bindings and their attributes from LEVEL_7 on."""
 EXCHANGES_MAX = 10_000
 """Maximum client-declared exchanges per cluster, across all virtual hosts."""
 DELAYED_TYPE = "x-delayed-message"

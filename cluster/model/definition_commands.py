@@ -1,6 +1,6 @@
 """Catalogue commands for virtual hosts, exchanges, bindings, users and cluster settings.
 
-They require DEFINITIONS_FEATURE, or level 6 for ConfigureFanout, and are encoded by `cluster.model.commands`.
+They require LEVEL_3, or level 6 for ConfigureFanout, and are encoded by `cluster.model.commands`.
 """
 
 from __future__ import annotations

@@ -15,37 +15,24 @@ FEATURES = 7
 2: consumer groups.
 3: virtual hosts, exchanges, bindings, users, permissions and cluster settings.
 4: delivery options (delay, TTL, priority, message groups, deduplication) and queue delivery rules.
-5: browsing, claiming, purging, shared subscriptions, transactions and compaction.
-6: uncounted requeues, discard counters, flow control in bytes, and batches over 16 MiB decompressed.
+5: browsing, claiming, purging, shared subscriptions, transactions and compaction. From here on, the cluster must
+   commit ActivateFeatures before it uses a level.
+6: logins, the gateways, backups, any text as a name, uncounted requeues, discard counters, flow control in bytes,
+   and batches over 16 MiB decompressed.
 7: the original brokers' rules for queue length, priorities, compaction and publish order.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""
-GROUPS_FEATURE = 2
-"""The first level with consumer groups."""
-DEFINITIONS_FEATURE = 3
-"""The first level with virtual hosts, exchanges, users and cluster settings."""
-ATTRIBUTES_FEATURE = 4
-"""The first feature level with message delay, TTL, priority, message groups and deduplication."""
-EXTENDED_OPERATIONS_FEATURE = 5
-"""The first level with queue administration, shared subscriptions, transactions and compaction."""
-ACCOUNTING_FEATURE = 6
-"""The first feature level that counts discarded messages and can requeue without raising the delivery count."""
-AUTHENTICATION_FEATURE = 6
-"""The first feature level with logins."""
-PARITY_FEATURE = 7
-"""The first feature level with the original brokers' rules for full queues, priorities, compaction and order."""
-ACTIVATION_FEATURE = 5
-"""From this feature level on, the cluster must commit ActivateFeatures before it uses a level."""
+LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7 = range(2, FEATURES + 1)
 
 
 _DESCRIPTIONS = {
-    GROUPS_FEATURE: "consumer groups",
-    DEFINITIONS_FEATURE: "virtual hosts, exchanges, users and cluster settings",
-    ATTRIBUTES_FEATURE: "messages with a delay, TTL, priority, group or deduplication id",
-    EXTENDED_OPERATIONS_FEATURE: "this queue or topic operation",
-    ACCOUNTING_FEATURE: "feature level 6",
-    PARITY_FEATURE: "feature level 7",
+    LEVEL_2: "consumer groups",
+    LEVEL_3: "virtual hosts, exchanges, users and cluster settings",
+    LEVEL_4: "messages with a delay, TTL, priority, group or deduplication id",
+    LEVEL_5: "this queue or topic operation",
+    LEVEL_6: "feature level 6",
+    LEVEL_7: "feature level 7",
 }
 
 

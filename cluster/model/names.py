@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import re
 
-from cluster.model.features import FIRST_FEATURE
+from cluster.model.features import FIRST_FEATURE, LEVEL_6
 from plait.wire.errors import NameInvalid
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.native.pinning import parse_pinned
 
-TEXT_NAMES_FEATURE = 6
-"""The first feature level with names beyond 200 ASCII letters, digits, '.', '_' and '-'."""
 RESERVED_CHARACTER = "\x1f"
 """Never part of a client's name, so the broker may use it to escape or join names in its own keys.
 
@@ -73,7 +71,7 @@ def feature_of_name(name: object) -> int:
         _check_resource_name("resource", name)
     except NameInvalid:
         return FIRST_FEATURE
-    return TEXT_NAMES_FEATURE
+    return LEVEL_6
 
 
 def is_internal(name: str) -> bool:

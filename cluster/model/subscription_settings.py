@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.features import LEVEL_5
 from cluster.model.topic_settings import Check, check_optional_queue, integer_check
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
@@ -39,7 +39,7 @@ def _filter(name: str, value: Any) -> Any:
     return None if value is None else filter_from(value)
 
 
-def _setting(default: Any, check: Check, since: int = EXTENDED_OPERATIONS_FEATURE) -> Any:
+def _setting(default: Any, check: Check, since: int = LEVEL_5) -> Any:
     return field(default=default, metadata={"check": check, "since": since})
 
 

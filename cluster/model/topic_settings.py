@@ -13,11 +13,11 @@ from difflib import get_close_matches
 from typing import Any, Literal
 
 from cluster.model.features import (
-    ACCOUNTING_FEATURE,
-    ATTRIBUTES_FEATURE,
-    EXTENDED_OPERATIONS_FEATURE,
     FIRST_FEATURE,
-    PARITY_FEATURE,
+    LEVEL_4,
+    LEVEL_5,
+    LEVEL_6,
+    LEVEL_7,
 )
 from cluster.model.names import check_queue_name
 from plait.wire.errors import NameInvalid, SettingInvalid
@@ -172,13 +172,11 @@ class TopicSettings:
     """Age at which records are deleted. None keeps them forever."""
     retention_bytes: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "bytes", optional=True))
     """Partition size above which the oldest records are deleted."""
-    cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), EXTENDED_OPERATIONS_FEATURE)  # noqa: RUF009 - returns a field()
+    cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), LEVEL_5)  # noqa: RUF009 - returns a field()
     """The cleanup policy: retention by age and size, compaction by key, or both."""
-    tombstone_ms: int = _setting(
-        TOMBSTONE_MS_DEFAULT, integer_check(0, QUANTITY_MAX, "milliseconds"), EXTENDED_OPERATIONS_FEATURE
-    )
+    tombstone_ms: int = _setting(TOMBSTONE_MS_DEFAULT, integer_check(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
     """How long a tombstone is kept after compaction has removed the records it replaces."""
-    compact_lag_ms: int = _setting(0, integer_check(0, QUANTITY_MAX, "milliseconds"), EXTENDED_OPERATIONS_FEATURE)
+    compact_lag_ms: int = _setting(0, integer_check(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
     """Age below which records are not compacted."""
     max_record_bytes: int | None = _setting(None, integer_check(1, RECORD_BYTES_MAX, "bytes", optional=True))
     """The record size limit. None uses the broker's limit."""
@@ -196,9 +194,9 @@ class TopicSettings:
         None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
-    timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
+    timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), LEVEL_6)  # noqa: RUF009 - returns a field()
     """Whether records keep the producer's timestamp ("create") or get the time they are stored ("append")."""
-    attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
+    attributes: Attributes | None = _setting(None, _attributes, LEVEL_6)  # noqa: RUF009 - returns a field()
     """What a gateway records about the declaration. The broker does not interpret it."""
 
 
@@ -212,7 +210,7 @@ class QueueSettings:
     max_record_bytes: int | None = _setting(None, integer_check(1, RECORD_BYTES_MAX, "bytes", optional=True))
     """The record size limit. None uses the broker's limit."""
     lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
-    leases: Leases = _setting("durable", _one_of(LEASES), EXTENDED_OPERATIONS_FEATURE)  # noqa: RUF009 - returns a field()
+    leases: Leases = _setting("durable", _one_of(LEASES), LEVEL_5)  # noqa: RUF009 - returns a field()
     """Whether a delivery is replicated before it is sent ("durable") or at first only the leader knows ("soft").
     """
     max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
@@ -224,25 +222,25 @@ class QueueSettings:
     """Overflow policy when the backlog is full."""
     dead_letter: str | None = _setting(None, check_optional_queue)
     """The queue or topic that receives this queue's dead letters."""
-    dead_letter_exchange: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
+    dead_letter_exchange: str | None = _setting(None, _optional_short_text, LEVEL_6)
     """The exchange in the queue's namespace that routes its dead letters; "" is the default exchange.
 
     Expired and evicted messages go there only if `expired` and `overflow` are "dead-letter".
     """
-    dead_letter_routing_key: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
+    dead_letter_routing_key: str | None = _setting(None, _optional_short_text, LEVEL_6)
     """The routing key for `dead_letter_exchange`. None keeps each message's own routing keys."""
-    dead_letter_namespace: str | None = _setting(None, _optional_short_text, ACCOUNTING_FEATURE)
+    dead_letter_namespace: str | None = _setting(None, _optional_short_text, LEVEL_6)
     """Set by the broker for a queue in an unregistered namespace, which the queue's key does not identify."""
-    delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE)
+    delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), LEVEL_4)
     """Default delivery delay, which a message can override."""
     message_ttl_ms: int | None = _setting(
-        None, integer_check(0, DURATION_MS_MAX, "milliseconds", optional=True), ATTRIBUTES_FEATURE
+        None, integer_check(0, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_4
     )
     """Message TTL, which a message can shorten. None means no expiry."""
-    expired: Expired = _setting("drop", _one_of(EXPIRED), ATTRIBUTES_FEATURE)  # noqa: RUF009 - returns a field()
+    expired: Expired = _setting("drop", _one_of(EXPIRED), LEVEL_4)  # noqa: RUF009 - returns a field()
     """Whether expired messages are dropped or dead-lettered."""
     dedup_window_ms: int = _setting(
-        DEDUP_WINDOW_MS_DEFAULT, integer_check(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE
+        DEDUP_WINDOW_MS_DEFAULT, integer_check(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), LEVEL_4
     )
     """How long a deduplication id is remembered."""
     max_publish_bytes_per_s: int | None = _setting(
@@ -254,28 +252,28 @@ class QueueSettings:
     )
     """Publish rate limit per partition."""
     max_deliver_records_per_s: int | None = _setting(
-        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True), EXTENDED_OPERATIONS_FEATURE
+        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True), LEVEL_5
     )
     """Delivery rate limit per partition, shared by all consumers."""
-    paused: bool = _setting(False, check_boolean, EXTENDED_OPERATIONS_FEATURE)
+    paused: bool = _setting(False, check_boolean, LEVEL_5)
     """A paused queue accepts publishes but delivers nothing."""
-    single_active_consumer: bool = _setting(False, check_boolean, EXTENDED_OPERATIONS_FEATURE)
+    single_active_consumer: bool = _setting(False, check_boolean, LEVEL_5)
     """Deliver to one consumer while the others stand by."""
-    auto_delete: bool = _setting(False, check_boolean, EXTENDED_OPERATIONS_FEATURE)
+    auto_delete: bool = _setting(False, check_boolean, LEVEL_5)
     """Delete the queue when its last consumer leaves."""
     expires_ms: int | None = _setting(
-        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), EXTENDED_OPERATIONS_FEATURE
+        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_5
     )
     """Delete the queue after it has been unused for this long."""
-    exclusive: str | None = _setting(None, _connection, EXTENDED_OPERATIONS_FEATURE)
+    exclusive: str | None = _setting(None, _connection, LEVEL_5)
     """The id of the owning connection. The queue is deleted when it closes. Clients pass True for their own."""
-    max_priority: int = _setting(PRIORITY_MAX, integer_check(0, PRIORITY_MAX, "levels"), ACCOUNTING_FEATURE)
+    max_priority: int = _setting(PRIORITY_MAX, integer_check(0, PRIORITY_MAX, "levels"), LEVEL_6)
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
     max_age_ms: int | None = _setting(
-        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), ACCOUNTING_FEATURE
+        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_6
     )
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
-    attributes: Attributes | None = _setting(None, _attributes, ACCOUNTING_FEATURE)  # noqa: RUF009 - returns a field()
+    attributes: Attributes | None = _setting(None, _attributes, LEVEL_6)  # noqa: RUF009 - returns a field()
     """What a gateway records about the declaration. The broker takes RabbitMQ's queue rules and
     KEEPS_UNMOVED from it. New behaviour gets a setting of its own.
     """
@@ -395,7 +393,7 @@ def declared_feature(settings: type[Any], names: Collection[object]) -> int:
 
 def feature_of_partitions(count: object) -> int:
     is_new = isinstance(count, int) and LEVEL_6_PARTITIONS_MAX < count <= PARTITIONS_MAX
-    return PARITY_FEATURE if is_new else FIRST_FEATURE
+    return LEVEL_7 if is_new else FIRST_FEATURE
 
 
 def record_limit_bytes(settings: Settings, broker_limit_bytes: int) -> int:

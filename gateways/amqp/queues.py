@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
@@ -88,7 +88,7 @@ async def _find_or_create(channel: Channel, name: str, method: methods.QueueDecl
 async def _create(channel: Channel, name: str, declaration: Declaration, exclusive: bool) -> bool:
     """Return False if another client has just created the queue differently, or deleted it."""
     settings = declaration.settings()
-    if rejects_to_dead_letters(settings["attributes"]) and channel.broker.topology.features < PARITY_FEATURE:
+    if rejects_to_dead_letters(settings["attributes"]) and channel.broker.topology.features < LEVEL_7:
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if exclusive:
         channel.session.state(_ExclusiveOwner)

@@ -18,7 +18,7 @@ from enum import IntEnum
 from typing import Any
 
 from cluster.model import kafka_configs
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from cluster.model.kafka_configs import ATTRIBUTE_PREFIX, CREATED
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.session import Request
@@ -259,7 +259,7 @@ def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dic
     They hold a random id, so the request can repeat the creation, and another request finds that the topic exists.
     """
     settings = TopicConfigs(None, request.broker.limits.max_record_bytes).to_settings(given)
-    if request.broker.topology.features >= ACCOUNTING_FEATURE:
+    if request.broker.topology.features >= LEVEL_6:
         created = {CREATED: request.session.env.random.randbytes(8).hex()}
         settings["attributes"] = settings.get("attributes", {}) | created
     return settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from node.broker.service import BrokerContext, BrokerService
 from node.metadata.service import CATCH_UP_MS
 from plait.wire.errors import BadRequest, PlaitError
@@ -24,7 +24,7 @@ class CatalogueVisibility(BrokerService):
 
     async def wait(self) -> None:
         """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""
-        if self._catalogue.features < ACCOUNTING_FEATURE:
+        if self._catalogue.features < LEVEL_6:
             return
         version = self._catalogue.version
         calls = {

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from node.broker.resolver import NameResolver
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.partition.dead_letter_mover import TargetPartition
@@ -61,7 +61,7 @@ class Publisher(BrokerService):
     @spawned("originals")
     async def originals(self, name: str, dedup_ids: list[str]) -> Originals:
         """Find the first messages that were published with deduplication ids, within the queue's window."""
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         found: Originals = {}
         for group in self._resolver.find(name).groups:
             found |= await self._rpc.call(group, FindOriginalsRpc(dedup_ids)).wait()

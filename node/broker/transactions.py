@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import convert
 
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, PARITY_FEATURE, check_features
+from cluster.model.features import LEVEL_5, LEVEL_7, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
@@ -54,7 +54,7 @@ class BrokerTransactions(BrokerService):
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
         is ending.
         """
-        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        check_features(LEVEL_5, self._catalogue.features)
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id, _ = await self._metadata.new_producer()
@@ -170,7 +170,7 @@ class BrokerTransactions(BrokerService):
 
     def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
         """Build the request that opens a transaction in a partition."""
-        parity = [True] if self._catalogue.features >= PARITY_FEATURE else []
+        parity = [True] if self._catalogue.features >= LEVEL_7 else []
         return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, *parity))
 
     async def _join_and_open(

@@ -69,7 +69,7 @@ MemberKey = tuple[str, str]
 SNAPSHOT_FORMAT = 4
 """Newest snapshot format. Formats 1 (offsets), 2 (groups) and 3 (transactions) are written while they suffice."""
 PARITY_PREFIX = b"\xf7"
-"""Precedes each command from PARITY_FEATURE on, and selects the limits with which it is applied."""
+"""Precedes each command from LEVEL_7 on, and selects the limits with which it is applied."""
 REWIND_COMMAND = 246
 """First byte of the command that moves the log time back after a clock error. The new time follows as CBOR."""
 HEARTBEAT_WAIT_MS_MAX = 30_000

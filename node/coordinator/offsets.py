@@ -29,7 +29,7 @@ import cbor2
 
 from cluster.consumer_groups.limits import LIMITS
 from cluster.model.command_table import CommandUnknown
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.features import LEVEL_5
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration
 from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
@@ -469,7 +469,7 @@ def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:
 
     Raises StaleGeneration if the topic has been deleted and recreated since the client got the epoch.
     """
-    if features < EXTENDED_OPERATIONS_FEATURE:
+    if features < LEVEL_5:
         return ANY_SEEK
     if client_epoch < NO_SEEK_BASE:
         return client_epoch

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import PARITY_FEATURE, check_features
+from cluster.model.features import LEVEL_7, check_features
 from cluster.model.names import feature_of_name
 from node.clock.cluster_clock import ClockStatus
 from node.coordinator.group_coordinator import Coordinator
@@ -111,7 +111,7 @@ class CoordinatorRegistry:
             self._partition_count,
             lambda *marker: self.send_marker(*marker),
             self._find_topic,
-            lambda: self._catalogue.features >= PARITY_FEATURE,
+            lambda: self._catalogue.features >= LEVEL_7,
             self._clock_status,
         )
 

@@ -34,7 +34,7 @@ class RecordAttributes(NamedTuple):
     expires_at_ms: int = 0
     """The log time at which the records expire, or 0 for no TTL."""
     priority: int = 0
-    """From 0 to 255; above 9 it needs PARITY_FEATURE. Higher priorities are delivered first."""
+    """From 0 to 255; above 9 it needs LEVEL_7. Higher priorities are delivered first."""
     group: str = ""
     """The message group, if any. A group's records are leased one at a time, in order."""
     dedup: str = ""
@@ -42,9 +42,9 @@ class RecordAttributes(NamedTuple):
     dedup_until_ms: int = 0
     """The log time at which the deduplication id is forgotten."""
     message_id: str = ""
-    """What the deduplication table reports to the publishers of duplicates. Needs ACCOUNTING_FEATURE."""
+    """What the deduplication table reports to the publishers of duplicates. Needs LEVEL_6."""
     size_bytes: int = 0
-    """The body size of each record, if the queue limits the bytes of its ready messages. Needs PARITY_FEATURE."""
+    """The body size of each record, if the queue limits the bytes of its ready messages. Needs LEVEL_7."""
 
     @property
     def is_plain(self) -> bool:

@@ -43,7 +43,7 @@ acking every other record of a large lease turns each remaining record into a ru
 """
 
 LARGE_WINDOW_MAX = 50_000_000
-"""Replaces both limits in a *large* window. The leader asks for one in each command, from PARITY_FEATURE on and as
+"""Replaces both limits in a *large* window. The leader asks for one in each command, from LEVEL_7 on and as
 long as its node has memory to spare.
 """
 

@@ -72,7 +72,7 @@ class Blame(IntEnum):
     KEEP = 4
     """The consumer was cancelled and keeps the leases of the records that it has seen. The others do not count."""
     CANCELLED = 5
-    """Like KEEP, and a single active consumer no longer waits for those records. Needs PARITY_FEATURE."""
+    """Like KEEP, and a single active consumer no longer waits for those records. Needs LEVEL_7."""
 
 
 class Loss(NamedTuple):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.features import LEVEL_5
 from node.delivery.subscription import Settled
 from node.state.handlers.declaration import ENTRY_RANGES_MAX, Costs
 from node.state.handlers.table import declaration_of
@@ -121,7 +121,7 @@ def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter, f
     Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
     step = declaration_of(command).step
-    if step is None or features < EXTENDED_OPERATIONS_FEATURE:
+    if step is None or features < LEVEL_5:
         commands.append((command, waiter))
     else:
         _enqueue_steps(commands, [step, *command[1:]], waiter, FIRST_STEP_RUNS, 1)

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from cluster.placement.leader_lookup import Leader, LeaderTable
 from node.groups.missing_listeners import MissingListener
 from plait.wire.errors import BadRequest
@@ -127,7 +127,7 @@ class Announcements(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Send each peer what it lacks, with one announcement in flight per peer."""
         self._check_listeners()
-        if self._catalogue.features < ACCOUNTING_FEATURE:
+        if self._catalogue.features < LEVEL_6:
             self._schedule(TIMEOUT_MS)
             return
         for node in self._peers.nodes_up():
@@ -152,7 +152,7 @@ class Announcements(Actor):
         """Return whether a node is up and past opening its listeners. Early versions announce nothing."""
         if node in self._current:
             return self.is_up(node) and not self._starting.get(node)
-        return self.is_up(node) and self._catalogue.features < ACCOUNTING_FEATURE
+        return self.is_up(node) and self._catalogue.features < LEVEL_6
 
     def _send(self, node: int, outbox: _Outbox) -> None:
         groups = list(islice(outbox.groups, LEADERSHIPS_MAX))

@@ -10,7 +10,7 @@ from typing import Any
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import ActivateFeatures, RegisterNode, decode_command, encode_command
-from cluster.model.features import ACTIVATION_FEATURE
+from cluster.model.features import LEVEL_5
 from node.groups.command_replica import CommandReplica
 from replication.runtime.actor import Actor, Host
 
@@ -34,7 +34,7 @@ class FeatureUpgrader(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Propose the highest feature level that all nodes support, unless it is already active."""
         known = self._catalogue.features_supported
-        if not self._replica.ready or known < ACTIVATION_FEATURE or known <= self._catalogue.features_used:
+        if not self._replica.ready or known < LEVEL_5 or known <= self._catalogue.features_used:
             return
         # An older node cannot apply ActivateFeatures, so never propose it while a registration is in flight.
         in_flight = map(decode_command, self._replica.in_flight)

@@ -12,7 +12,7 @@ from cluster.admission.limits import MEMORY_TIGHT_PERCENT, NodePressure
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import FEATURES, PARITY_FEATURE
+from cluster.model.features import FEATURES, LEVEL_7
 from node.clock.cluster_clock import ClockStatus
 from node.delivery.inflight_window import WINDOW_LIMIT
 from node.groups.leader_hints import LeaderHints
@@ -131,7 +131,7 @@ class PartitionContext:
 
     def _allows_large_windows(self) -> bool:
         """Return whether subscriptions may have LARGE_WINDOW_MAX messages in flight."""
-        return self.pressure.memory_percent < 100 and self.features() >= PARITY_FEATURE
+        return self.pressure.memory_percent < 100 and self.features() >= LEVEL_7
 
     def _dead_letters_may_be_dropped(self, group: int) -> bool:
         """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""

@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
@@ -182,7 +182,7 @@ class ExchangeMover:
                     break
                 except PlaitError as error:
                     records = _acceptable_records(error, sequence)
-                    if not (attempts_left and 0 < records <= total and self._context.features() >= PARITY_FEATURE):
+                    if not (attempts_left and 0 < records <= total and self._context.features() >= LEVEL_7):
                         raise
             part = [[sequence, records]] if records < total else []
         if term == self._term:

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from cluster.admission.outcomes import Evict
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import Settings
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import SharedSubscription
@@ -360,7 +360,7 @@ class PartitionLeader:
 
     def _grant(self) -> bool:
         """Lease records to consumers. Return whether the work limit was reached, so more may be available."""
-        self._dispatcher.report_timeouts(enabled=self._context.features() >= ACCOUNTING_FEATURE)
+        self._dispatcher.report_timeouts(enabled=self._context.features() >= LEVEL_6)
         leases, soft_leases = self._policy.grant(
             self._dispatcher, self._publishes, self._state, self._replica.topic.settings
         )

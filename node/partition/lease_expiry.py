@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
-from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE
+from cluster.model.features import LEVEL_6, LEVEL_7
 from node.delivery.lease_owners import connection_of, is_connection
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
@@ -121,11 +121,11 @@ class LeaseExpiry:
 
     def _with_loss(self, command: list[Any], loss: Loss) -> list[Any]:
         """Append `loss`, saying whether requeuing counts towards the delivery limit, if all nodes support it."""
-        if self._context.features() < ACCOUNTING_FEATURE:
+        if self._context.features() < LEVEL_6:
             return command
         if loss.blame == Blame.SOLE and self._partition_count() > 1:
             loss = loss._replace(blame=Blame.SOLE_SUSPECT)
-        if loss.blame == Blame.KEEP and self._context.features() >= PARITY_FEATURE:
+        if loss.blame == Blame.KEEP and self._context.features() >= LEVEL_7:
             loss = loss._replace(blame=Blame.CANCELLED)
         return [*command, list(loss)]
 

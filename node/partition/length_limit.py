@@ -20,7 +20,7 @@ from itertools import groupby, repeat
 from typing import Any
 
 from cluster.admission.limits import PartitionLimits
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import Overflow, QueueSettings, Settings
 from node.delivery.attributes import RecordAttributes
 from node.delivery.body_sizes import BodySizes
@@ -75,7 +75,7 @@ class LengthLimit:
 
 def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
     """Return the backlog limits that came from an AMQP declaration, with their current values."""
-    if features < PARITY_FEATURE or not isinstance(settings, QueueSettings) or settings.overflow == "block":
+    if features < LEVEL_7 or not isinstance(settings, QueueSettings) or settings.overflow == "block":
         return None
 
     def limit(argument: str, setting: int | None) -> int | None:

@@ -18,7 +18,7 @@ from zlib import crc32
 import structlog
 
 from cluster.admission.limit_log import LimitLog
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.context import PartitionContext
@@ -236,7 +236,7 @@ class LogCleaner:
     def _can_lift_limit(self) -> bool:
         """Whether GAPS_MAX is obsolete but still applies, after stream deletes or an upgrade."""
         compacted = self._state.compaction
-        return compacted.end > 0 and not compacted.is_unlimited and self._features() >= PARITY_FEATURE
+        return compacted.end > 0 and not compacted.is_unlimited and self._features() >= LEVEL_7
 
     def _pass_due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which a pass is next due, or None if one is running or there is no work."""
@@ -318,7 +318,7 @@ class LogCleaner:
             removable = self._within_gap_limit(found, chunk.kept)
             skipped += len(found) - len(removable)
             if removable:
-                lift_limit = [True] if self._features() >= PARITY_FEATURE else []
+                lift_limit = [True] if self._features() >= LEVEL_7 else []
                 await self._submit(term, pass_settings, retention.compact(pack_ranges(removable), *lift_limit))
         if skipped:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
@@ -409,7 +409,7 @@ class LogCleaner:
         """Choose ranges to remove. Where GAPS_MAX applies, prefer those next to a gap, then the longest."""
         found = intersect(removable, list(kept))
         room = GAPS_MAX - self._state.compaction.gaps
-        if len(found) <= room or self._features() >= PARITY_FEATURE:
+        if len(found) <= room or self._features() >= LEVEL_7:
             return found
         firsts, lasts = {first for first, _ in kept[1:]}, {last for _, last in kept[:-1]}
         longer = [each for each in found if each[0] in firsts or each[1] in lasts]

@@ -15,11 +15,11 @@ from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
 from cluster.model.features import (
-    ACCOUNTING_FEATURE,
-    ATTRIBUTES_FEATURE,
-    EXTENDED_OPERATIONS_FEATURE,
     FEATURES,
-    PARITY_FEATURE,
+    LEVEL_4,
+    LEVEL_5,
+    LEVEL_6,
+    LEVEL_7,
     check_features,
 )
 from cluster.model.topic_settings import QueueSettings
@@ -72,7 +72,7 @@ RESTORE_RETRY_MS = 1_000
 
 
 class BatchKind(IntEnum):
-    """How a queue's length limit treats a batch. Nodes send the number from PARITY_FEATURE on."""
+    """How a queue's length limit treats a batch. Nodes send the number from LEVEL_7 on."""
 
     WHOLE = 0
     """Stored or refused as one."""
@@ -501,7 +501,7 @@ class PublishHandler:
             attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
-        flags = KEEPS_SENDERS if self.features() >= PARITY_FEATURE else 0
+        flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0
         payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp, flags)
         if publish.origin != NO_FORWARD_ID:
             self._by_forward_id[publish.origin] = publish
@@ -547,7 +547,7 @@ class PublishHandler:
         try:
             publish.options = option_runs_of(publish.batch, publish.header, settings, publish.header_options)
             if publish.options:
-                check_features(ATTRIBUTES_FEATURE, self.features())
+                check_features(LEVEL_4, self.features())
         except PlaitError as error:
             return error
         state = self._state
@@ -579,7 +579,7 @@ class PublishHandler:
         if not publish.options or self.settings is None:
             return ()
         attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features()))
-        if self.features() < ACCOUNTING_FEATURE:
+        if self.features() < LEVEL_6:
             attributes = [each._replace(message_id="") for each in attributes]
         if any(not each.is_plain for each in attributes) and not publish.header.is_transactional:
             direct = self._deliverable_at_once(attributes)
@@ -650,5 +650,5 @@ def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHa
     """
     by_bytes = -(-outcome.size_bytes // max(1, state.mean_record_bytes()))
     build = queues.dead_letter if outcome.to_dead_letter else queues.drop
-    keeps = [outcome.backlog_target] if publishes.features() >= EXTENDED_OPERATIONS_FEATURE else []
+    keeps = [outcome.backlog_target] if publishes.features() >= LEVEL_5 else []
     return build(QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, *keeps)

@@ -12,7 +12,7 @@ import structlog
 from cluster.admission.rates import TokenBucket
 from cluster.catalogue.topics import Topic
 from cluster.model.dead_letter_counts import COUNTS
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS, TargetPartition
 from node.partition.dead_letter_routing import with_source_route
@@ -216,7 +216,7 @@ class RedriveMover:
         if target is not None:
             partition = partition_for_key(letter.key, len(target.groups)) if letter.key is not None else 0
             return f"{target.name}/{partition}/{target.groups[partition]}", ""
-        if reason == FROM_TOPIC and self._context.features() >= ACCOUNTING_FEATURE:
+        if reason == FROM_TOPIC and self._context.features() >= LEVEL_6:
             return self._source_subscription(letter)
         return "", reason
 

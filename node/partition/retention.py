@@ -8,7 +8,7 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.features import LEVEL_5
 from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.context import PartitionContext
@@ -86,7 +86,7 @@ class Retention:
         """Let storage reclaim the log entries that the state no longer refers to."""
         self.postpone_release(now_ns)
         self.release_pending = False
-        if self._context.features() >= EXTENDED_OPERATIONS_FEATURE:  # older nodes cannot read rewritten batches
+        if self._context.features() >= LEVEL_5:  # older nodes cannot read rewritten batches
             self._log.compact_entry = shrink_entry
         group.release()
 

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from cluster.admission.limit_log import LimitLog
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.stream_reader import StreamReader
@@ -97,7 +97,7 @@ class StreamGroupReads:
 
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
         context = self._context
-        has_room = context.features() >= PARITY_FEATURE and context.pressure.memory_percent < 100
+        has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
         message = Submit(stream_groups.apply(request, operation, name, arguments, *[list(LIMITS)] * has_room))
         message.promise.then(self._note_limit)
         self._post(message)

@@ -14,7 +14,7 @@ import structlog
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from node.delivery.record_state import Rules
 from node.delivery.subscription import LeaseItem
 from node.dispatch.dispatcher import Dispatcher
@@ -268,11 +268,11 @@ class SubscriptionSync:
 
     def _on_dead_lettered(self, name: str, number: int, moved: Range, epoch: int) -> Promise[None]:
         self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
-        optional = [epoch] if self._context.features() >= ACCOUNTING_FEATURE else []
+        optional = [epoch] if self._context.features() >= LEVEL_6 else []
         return self._submit(subscriptions.dead_lettered(name, number, *moved, *optional))
 
     def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
-        build = leases.drop_undecodable if self._context.features() >= ACCOUNTING_FEATURE else leases.ack
+        build = leases.drop_undecodable if self._context.features() >= LEVEL_6 else leases.ack
         self._submit(build(name, [item]))  # if this fails, the lease expires and the drop is retried
 
     def _submit(self, command: list[Any]) -> Promise[Any]:

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 import structlog
 
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from node.clock.cluster_clock import STEP_MS
 from node.partition.clock import LogClock
 from node.partition.context import PartitionContext
@@ -56,7 +56,7 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
 
 def _propose(replica: LeadingReplica, context: PartitionContext, log_time_ms: int, command: list[Any]) -> int:
     publishes = replica.publishes
-    if context.features() < PARITY_FEATURE or publishes.proposals:  # those already have the wrong time
+    if context.features() < LEVEL_7 or publishes.proposals:  # those already have the wrong time
         return 0
     payload = encode_commands(log_time_ms, [command])
     with suppress(PlaitError):  # the next turn tries again

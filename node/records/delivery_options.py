@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from cluster.model.features import FEATURES, PARITY_FEATURE
+from cluster.model.features import FEATURES, LEVEL_7
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
@@ -124,7 +124,7 @@ def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings, features: int = FEATURES
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
-    level_of = priority_level if features >= PARITY_FEATURE else scaled_priority_level
+    level_of = priority_level if features >= LEVEL_7 else scaled_priority_level
     for first, last, delivery, amqp_priority, message_id in option_runs:
         priority = min(delivery.priority, settings.max_priority)
         if amqp_priority:

@@ -20,8 +20,8 @@ from typing import Any
 import cbor2
 
 from cluster.model.features import (
-    ACCOUNTING_FEATURE,
     FEATURES,
+    LEVEL_6,
 )
 from node.delivery.attributes import RecordAttributes
 from replication.machine.interface import NewerVersion
@@ -31,9 +31,9 @@ KIND_BATCH = 1
 KIND_COMMANDS = 2
 
 VERSION = 1
-"""The version of batch entries without attributes, and of command entries before ACCOUNTING_FEATURE."""
+"""The version of batch entries without attributes, and of command entries before LEVEL_6."""
 VERSION_DISCARDS = 2
-"""The version of command entries from ACCOUNTING_FEATURE on: the same layout, but replicas count discards."""
+"""The version of command entries from LEVEL_6 on: the same layout, but replicas count discards."""
 VERSION_ATTRIBUTES = 2
 """The version of batch entries with attributes. Higher versions come from newer nodes and cannot be applied."""
 
@@ -44,7 +44,7 @@ HAS_STAMP = 0x02
 """Batch entry flag, only in topics: stream IDs (node/records/stream_ids.py) precede the batch."""
 
 KEEPS_SENDERS = 0x04
-"""Batch entry flag from PARITY_FEATURE on: see `ForwardDedupTable.record`."""
+"""Batch entry flag from LEVEL_7 on: see `ForwardDedupTable.record`."""
 
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
@@ -202,7 +202,7 @@ def read_stamp(payload: Buffer) -> bytes:
 
 def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:
     """Build the payload of a command entry. The caller must check that feature level `features` allows them."""
-    return cbor2.dumps([VERSION_DISCARDS if features >= ACCOUNTING_FEATURE else VERSION, log_time_ms, commands])
+    return cbor2.dumps([VERSION_DISCARDS if features >= LEVEL_6 else VERSION, log_time_ms, commands])
 
 
 def counts_discards(payload: Buffer) -> bool:

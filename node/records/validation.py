@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
-from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE
+from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.kafka_configs import max_message_bytes, timestamp_limits_ms
 from cluster.model.topic_settings import RECORD_BYTES_MAX, Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
@@ -48,9 +48,9 @@ INLINE_HEADERS_MAX = 5_000
 INLINE_LZ4_BYTES = 1 << 20
 """Maximum decompressed size of an lz4 batch validated on the event loop. A thread costs more than that."""
 LEVEL_6_DECOMPRESSED_BYTES = 16 << 20
-"""Maximum decompressed size of a batch before PARITY_FEATURE, unless the node's `max_batch_bytes` is higher."""
+"""Maximum decompressed size of a batch before LEVEL_7, unless the node's `max_batch_bytes` is higher."""
 LEVEL_6_ZSTD_WINDOW_BYTES = 8 << 20
-"""The largest zstd window that nodes can read before PARITY_FEATURE."""
+"""The largest zstd window that nodes can read before LEVEL_7."""
 
 
 def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) -> BatchLimits:
@@ -90,7 +90,7 @@ def check_batch(
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
     time rely on it. `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
     """
-    max_bytes = DECODED_BYTES_MAX if features >= PARITY_FEATURE else _older_limit(batch, header, limits, features)
+    max_bytes = DECODED_BYTES_MAX if features >= LEVEL_7 else _older_limit(batch, header, limits, features)
     max_headers = BATCH_HEADERS_MAX
     if max_decoded_bytes < DECODED_BYTES_MAX:  # on the event loop
         max_headers = INLINE_HEADERS_MAX
@@ -108,7 +108,7 @@ def _older_limit(batch: Buffer, header: BatchHeader, limits: BatchLimits, featur
     """Return the decompressed size that released nodes can read. Raises BatchInvalid for a window they cannot."""
     if header.compression == "zstd" and zstd_window_bytes(batch[HEADER_BYTES:]) > LEVEL_6_ZSTD_WINDOW_BYTES:
         raise BatchInvalid("zstd above level 19 needs feature level 7; nothing was stored: upgrade all nodes")
-    return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= ACCOUNTING_FEATURE else 0)
+    return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= LEVEL_6 else 0)
 
 
 def _check_timestamps(records: Iterable[Record], valid: range, first: int) -> None:

@@ -16,7 +16,7 @@ from cluster.catalogue.keys import STRINGS_TOPIC
 from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Bootstrap, Command, CreateTopic, encode_command
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.model.key_commands import MoveStrings
 from cluster.model.nodes import Node
 from node.coordinator.group_coordinator import CoordinatorState
@@ -249,7 +249,7 @@ class Recovery:
             self._warnings.append("Redis strings may have older values.")
 
     async def _adopt_strings(self, source: SurvivingLog) -> None:
-        self._catalogue.features_used = max(self._catalogue.features_used, PARITY_FEATURE)
+        self._catalogue.features_used = max(self._catalogue.features_used, LEVEL_7)
         self._apply(MoveStrings(False, [], 0))
         topic = self._catalogue.topic(STRINGS_TOPIC)
         assert topic is not None, "the topic was just created"

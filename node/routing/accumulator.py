@@ -17,7 +17,7 @@ from typing import Any
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Published
 from node.routing.drop_counter import DropCounter
@@ -214,7 +214,7 @@ class Accumulator(Actor):
             return 0
         if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
             refused = copies + self._take_parts(partial(_fits_no_better, copies[0]))
-            if self._owner.catalogue.features >= PARITY_FEATURE:
+            if self._owner.catalogue.features >= LEVEL_7:
                 self._drops.add(sum(copy.flow is not None and copy.flow.unacknowledged for copy in refused))
             _reject(refused, error)
             return 0

@@ -117,7 +117,7 @@ class ConsumerProxy:
             self.session.throttle(self.number, throttled)
 
     def set_prefetch(self, prefetch: int) -> None:
-        """Change the limit on unacknowledged records. Needs ACCOUNTING_FEATURE."""
+        """Change the limit on unacknowledged records. Needs LEVEL_6."""
         self.prefetch = prefetch
         if self._local is not None:
             self._local.prefetch = prefetch

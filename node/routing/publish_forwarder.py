@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from cluster.admission.limits import NodePressure
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch, TryNode
 from node.groups.leader_cache import LeaderCache
 from node.partition.mailbox import ClientGone
@@ -275,7 +275,7 @@ class PublishQueue(Actor):
             return False
         if self._target == self._forwarder.node_id:
             return self._is_in_term()
-        if pending.after and not pending.after.promise.done and self._forwarder.features() < PARITY_FEATURE:
+        if pending.after and not pending.after.promise.done and self._forwarder.features() < LEVEL_7:
             return False  # an older leader does not check `after`
         if self._in_flight_bytes and self._in_flight_bytes + pending.size_bytes > QUEUE_BYTES_IN_FLIGHT:
             return False
@@ -321,7 +321,7 @@ class PublishQueue(Actor):
         if self._in_flight == 1:  # start a new stream whenever nothing else is in flight
             self._stream, self._sequence = self._stream + 1, 0
         sequence, self._sequence = self._sequence, self._sequence + 1
-        kind = int(pending.kind) if pending.kind and forwarder.features() >= PARITY_FEATURE else 0
+        kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0
         head = [
             PUBLISH,
             self._group,

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from node.delivery.subscription import SharedSubscription
 
 GAPS_MAX = 250_000
-"""Maximum gaps per partition below PARITY_FEATURE, whose snapshots take 16 bytes for each."""
+"""Maximum gaps per partition below LEVEL_7, whose snapshots take 16 bytes for each."""
 FLAT_EDGES_MAX = 4_096
 """Maximum edges that `kept` copies into a flat array, which is faster to query than shared pages."""
 PASSES_MAX = 32
@@ -51,7 +51,7 @@ class CompactionState:
         self.removed_records = 0
         """The number of records in all gaps."""
         self.is_unlimited = False
-        """Whether a PARITY_FEATURE command has lifted GAPS_MAX and allowed the paged snapshot format."""
+        """Whether a LEVEL_7 command has lifted GAPS_MAX and allowed the paged snapshot format."""
         self.end = 0
         """The offset after the last record that compaction removed, or 0 if it removed none."""
         self._gaps = _NO_GAPS

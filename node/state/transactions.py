@@ -49,7 +49,7 @@ class Limits:
 
 LIMITS = Limits(open=10_000, ranges=10_000_000, aborted_ranges=10_000_000, fences=1_000_000)
 LEVEL_6_LIMITS = Limits(1_000, 2_000, 1_000_000, 200_000, held_records=1_000_000, held_ranges=5_000)
-"""For a transaction that began before PARITY_FEATURE."""
+"""For a transaction that began before LEVEL_7."""
 UNLIMITED_BUDGET = 1 << 30
 """A budget large enough to end any transaction in one step."""
 RETRY_MS = 100
@@ -63,7 +63,7 @@ class OpenTransaction:
     opened_ms: int
     until_ms: int
     has_parity: bool = False
-    """Whether it began at PARITY_FEATURE or later, which selects its limits and its snapshot format."""
+    """Whether it began at LEVEL_7 or later, which selects its limits and its snapshot format."""
     records: PackedRanges = field(default_factory=PackedRanges)
     """The offsets of published records."""
     delayed: deque[tuple[int, int, int]] = field(default_factory=deque)

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import plait
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import RECORD_BYTES_MAX
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_HEADERS_MAX, LEVEL_6_DECOMPRESSED_BYTES, check_batch
@@ -140,12 +140,12 @@ def test_batch_that_older_nodes_cannot_read_is_refused_during_an_upgrade() -> No
     batch = batch_of(bytes(LEVEL_6_DECOMPRESSED_BYTES), compression="zstd")
     limits = BatchLimits(RECORD_BYTES_MAX, RECORD_BYTES_MAX)
     with pytest.raises(BatchInvalid, match="decompressed"):
-        check_batch(batch, read_header(batch), limits, ACCOUNTING_FEATURE - 1, DECODED_BYTES_MAX)
+        check_batch(batch, read_header(batch), limits, LEVEL_6 - 1, DECODED_BYTES_MAX)
 
 
 def test_many_headers_are_not_validated_on_the_event_loop() -> None:
     batch = with_headers(100, "none", records=INLINE_HEADERS_MAX // 100 + 1)
     header = read_header(batch)
     with pytest.raises(BatchInvalid):
-        check_batch(batch, header, BatchLimits(), ACCOUNTING_FEATURE, INLINE_BYTES_MAX)
-    assert check_batch(batch, header, BatchLimits(), ACCOUNTING_FEATURE, DECODED_BYTES_MAX) is batch
+        check_batch(batch, header, BatchLimits(), LEVEL_6, INLINE_BYTES_MAX)
+    assert check_batch(batch, header, BatchLimits(), LEVEL_6, DECODED_BYTES_MAX) is batch

@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from cluster.model import commands
-from cluster.model.features import ACTIVATION_FEATURE, FEATURES
+from cluster.model.features import FEATURES, LEVEL_5
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
 from replication.runtime.promise import Promise
 from tests.integration.clusters import NODES, POLL_S, WAIT_S, Member, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 
-OLD = ACTIVATION_FEATURE - 1
+OLD = LEVEL_5 - 1
 
 
 async def refused(ask: Callable[[], Promise[Any]]) -> None:

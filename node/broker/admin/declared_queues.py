@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
@@ -57,7 +57,7 @@ class DeclaredQueues(BrokerService):
         """
         clock, pause_ms = self._clock, DELETION_POLL_MS
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         while clock.monotonic_ns() < until_ns:
             await self._metadata.read_barrier()
             topic = self._catalogue.topic(name)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, PARITY_FEATURE, check_features
+from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, check_features
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
@@ -65,8 +65,8 @@ class QueueAdmin(BrokerService):
         raise error
 
     async def forget_dedup_ids(self, name: str) -> None:
-        """Let a queue accept its remembered deduplication ids again. Does nothing below PARITY_FEATURE."""
-        if self._catalogue.features >= PARITY_FEATURE:
+        """Let a queue accept its remembered deduplication ids again. Does nothing below LEVEL_7."""
+        if self._catalogue.features >= LEVEL_7:
             for group in (await self._queue(name)).groups:
                 await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
 
@@ -84,7 +84,7 @@ class QueueAdmin(BrokerService):
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
         if spec.subscription or spec.id_header:
-            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+            check_features(LEVEL_6, self._catalogue.features)
         if not spec.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
         in_turn = spec.limit < NO_LIMIT or spec.rate_per_s > 0  # both limits cover all partitions
@@ -146,5 +146,5 @@ class QueueAdmin(BrokerService):
 
     async def _queue(self, name: str) -> Topic:
         await self._metadata.read_barrier()
-        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        check_features(LEVEL_5, self._catalogue.features)
         return self._resolver.find(name, "queue")

@@ -10,7 +10,7 @@ from msgspec import UNSET, convert
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
-from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
@@ -186,7 +186,7 @@ class TopicAdmin(BrokerService):
         return described
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
-        if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < ACCOUNTING_FEATURE:
+        if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < LEVEL_6:
             return []
         rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
         return [

@@ -18,7 +18,7 @@ from cluster.auth.passwords import Verifier, decoy, parse_hash
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
-from cluster.model.features import AUTHENTICATION_FEATURE
+from cluster.model.features import LEVEL_6
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
 from plait.wire.passwords import MECHANISM, derive_keys
@@ -68,7 +68,7 @@ class Authenticator(BrokerService):
         elif not await self._submit(command):
             _logger.warning(
                 "refusing all clients until authentication is on",
-                needs=f"a majority of the nodes, and feature level {AUTHENTICATION_FEATURE} on all of them",
+                needs=f"a majority of the nodes, and feature level {LEVEL_6} on all of them",
             )
             self._tasks.spawn("enable authentication", self._retry, command)
 

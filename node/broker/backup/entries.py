@@ -16,7 +16,7 @@ from cluster.model.backup_entries import (
     decode_entry,
     encode_entry,
 )
-from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
+from cluster.model.features import FEATURES, LEVEL_6, check_features
 from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_subscription_name
 from node.broker.redis.keys import KeyService
@@ -73,7 +73,7 @@ class BackupEntries(BrokerService):
                 "was written: bring the nodes back, because --skip-unavailable cannot skip definitions"
             )
         await self._metadata.read_barrier()
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         encoded = bytearray()
         for count, entry in enumerate(encoded_entries(self._catalogue), start=1):
             encoded += entry
@@ -92,7 +92,7 @@ class BackupEntries(BrokerService):
     @spawned("backup-offsets")
     async def offsets(self, coordinator: int, after: str) -> Page:
         """List one page of committed offsets. The first page is (0, "")."""
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         coordinators = coordinator_groups(self._catalogue)
         if coordinator >= len(coordinators):
             return Page(b"", -1, "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from cluster.model.features import ACCOUNTING_FEATURE, FEATURES, check_features
+from cluster.model.features import FEATURES, LEVEL_6, check_features
 from node.broker.service import BrokerService, spawned
 from node.partition.exporter import ExportedPage
 from node.rpc.base import Rpc
@@ -33,7 +33,7 @@ class PartitionTransfers(BrokerService):
 
     def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
         try:
-            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+            check_features(LEVEL_6, self._catalogue.features)
             group = self._resolver.raft_group(name, partition, "")
         except PlaitError as error:
             return rejected(error)

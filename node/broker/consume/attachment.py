@@ -12,7 +12,7 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import LEVEL_5, LEVEL_6, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import Settled
@@ -125,12 +125,10 @@ class Attachment:
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
-        if action == "release" and (
-            self._attachments.catalogue.features < ACCOUNTING_FEATURE or self._claims_uncounted
-        ):
+        if action == "release" and (self._attachments.catalogue.features < LEVEL_6 or self._claims_uncounted):
             action = "return"
         try:
-            text = text if self._attachments.catalogue.features >= ACCOUNTING_FEATURE else ""
+            text = text if self._attachments.catalogue.features >= LEVEL_6 else ""
             command = settle_command(self._subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)
@@ -170,7 +168,7 @@ class Attachment:
             error = f"ranges of more than {CLAIM_OFFSETS_MAX:,} offsets; nothing was claimed: name fewer, or none"
             return rejected(BadRequest(error))
         try:
-            check_features(EXTENDED_OPERATIONS_FEATURE, self._attachments.catalogue.features)
+            check_features(LEVEL_5, self._attachments.catalogue.features)
         except PlaitError as refusal:
             return rejected(refusal)
         self._claims_uncounted |= not counts
@@ -223,7 +221,7 @@ class Attachment:
 
     def throttle(self, throttled: bool) -> None:
         """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
-        if self._attachments.catalogue.features >= ACCOUNTING_FEATURE:
+        if self._attachments.catalogue.features >= LEVEL_6:
             for consumer in self._proxies:
                 consumer.throttle(throttled)
 

@@ -9,7 +9,7 @@ from typing import TypeVar
 from msgspec import convert
 
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
-from cluster.model.features import GROUPS_FEATURE, check_features
+from cluster.model.features import LEVEL_2, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.results import GroupInfo, GroupSummary
 from node.broker.service import BrokerService, spawned
@@ -46,7 +46,7 @@ class ConsumerGroups(BrokerService):
         The client chooses the `member` id, so a retry adds no second member. Rejects with NotFound, WrongKind,
         NameInvalid, SettingInvalid, LimitReached or NotLeader.
         """
-        check_features(GROUPS_FEATURE, self._catalogue.features)
+        check_features(LEVEL_2, self._catalogue.features)
         check_subscription_name(group)
         _check_member(member, client, session_ms)
         if not 0 < len(topics) <= MEMBER_TOPICS_MAX:

@@ -8,7 +8,7 @@ from functools import partial
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import LEVEL_5, LEVEL_6, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.consume.attachment import Attachment, Attachments
@@ -89,7 +89,7 @@ class ConsumerService(BrokerService):
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
         lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
-        if self._catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
+        if self._catalogue.features >= LEVEL_5:
             lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
             dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
@@ -125,9 +125,9 @@ class ConsumerService(BrokerService):
     def _check_options(self, topic: Topic, options: ConsumerOptions) -> None:
         """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
         if options.hold:
-            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+            check_features(LEVEL_6, self._catalogue.features)
         if options.priority or options.exclusive:
-            check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+            check_features(LEVEL_5, self._catalogue.features)
         if isinstance(topic.settings, QueueSettings):
             if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
                 raise InUse(

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE, check_features
+from cluster.model.features import LEVEL_6, LEVEL_7, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consume.attachment import settle_command
 from node.broker.consume.consumers import ConsumerOptions, ConsumerService
@@ -92,7 +92,7 @@ class Receiver(BrokerService):
 
         def start() -> Promise[ReceivedRecords]:
             try:
-                check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+                check_features(LEVEL_6, self._catalogue.features)
                 consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
                 topic, _ = self._consumers.find_source(name, subscription, consumer)
                 single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
@@ -117,7 +117,7 @@ class Receiver(BrokerService):
         """Return the owner id of a request's leases."""
         if options.hold:
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
-        if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= PARITY_FEATURE:
+        if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= LEVEL_7:
             return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
         return anonymous_owner(options.request_id)
 
@@ -145,8 +145,8 @@ class Receiver(BrokerService):
         `name`, since every topic issues the same lease ids.
         """
         try:
-            check_features(ACCOUNTING_FEATURE, self._catalogue.features)
-            if action == "hide" and self._catalogue.features < PARITY_FEATURE:
+            check_features(LEVEL_6, self._catalogue.features)
+            if action == "hide" and self._catalogue.features < LEVEL_7:
                 action = "extend" if span_ms else "return"
             command = settle_command(subscription, action, span_ms, items, text)
         except PlaitError as error:
@@ -174,7 +174,7 @@ class Receiver(BrokerService):
         return self._spawn("settle", settle())
 
     async def _cancel(self, name: str, owner: str) -> None:
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         topic = await self._resolver.find_or_refresh(name)
         for call in [self._rpc.call(group, CancelReceiveRpc(owner, _LAST_ATTEMPT)) for group in topic.groups]:
             await call.wait()

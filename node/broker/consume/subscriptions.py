@@ -17,7 +17,7 @@ from msgspec import convert
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
+from cluster.model.features import LEVEL_5, LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from cluster.model.subscription_commands import (
     ChangeSubscription,
@@ -86,7 +86,7 @@ class TopicSubscriptions(BrokerService):
     async def change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
         """Change a shared subscription's settings. Resolves once every partition has applied them."""
         subscription_settings_changed(SubscriptionSettings(), settings)
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
         topic = await self._resolver.find_or_refresh(name, "topic")
         return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
@@ -215,7 +215,7 @@ class TopicSubscriptions(BrokerService):
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._catalogue, subscription)
-        if self._catalogue.features < EXTENDED_OPERATIONS_FEATURE:  # this feature level has no seeks
+        if self._catalogue.features < LEVEL_5:  # this feature level has no seeks
             if known == 0:
                 await self._clock.sleep_ms(wait_ms)
             stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
@@ -234,7 +234,7 @@ class TopicSubscriptions(BrokerService):
 
     async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
         check_subscription_name(subscription)
-        check_features(EXTENDED_OPERATIONS_FEATURE, self._catalogue.features)
+        check_features(LEVEL_5, self._catalogue.features)
         coordinator = coordinator_of(self._catalogue, subscription)
         await self._rpc.call(coordinator, SeekStreamRpc(subscription, topic.topic_id, positions)).wait()
 

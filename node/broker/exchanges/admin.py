@@ -18,7 +18,7 @@ from cluster.model.definition_commands import (
     DeleteExchange,
     Unbind,
 )
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.catalogue_visibility import CatalogueVisibility
@@ -148,7 +148,7 @@ class ExchangeAdmin(BrokerService):
     async def _change(self, namespace: str, command_for: Callable[[str], Definition | None]) -> None:
         """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
         command = command_for(await self._host(namespace))
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         if command is not None:
             await self._metadata.submit_nowait(command).wait()
         await self._visibility.wait()

@@ -8,7 +8,7 @@ from typing import TypeVar
 from cluster.consumer_groups.classic_commands import Assignment, MemberProfile
 from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
-from cluster.model.features import check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.service import BrokerService, spawned
 from node.coordinator.classic_coordinator import Caller, Joined, Synced
@@ -30,8 +30,6 @@ from replication.runtime.promise import Promise, rejected
 __all__ = ["Assignment", "Caller", "ClassicGroupService", "GroupReport", "Joined", "MemberProfile", "Synced"]
 
 T = TypeVar("T")
-CLASSIC_GROUPS_FEATURE = 6
-"""The first feature level with classic consumer groups."""
 SESSION_MS_MIN = 1_000
 REQUEST_BYTES_MAX = 8 << 20
 """Maximum size of one member's metadata or of a group's assignments, which are one log entry."""
@@ -115,7 +113,7 @@ class ClassicGroupService(BrokerService):
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:
-            check_features(CLASSIC_GROUPS_FEATURE, self._catalogue.features)
+            check_features(LEVEL_6, self._catalogue.features)
             check_subscription_name(group)
             return self._rpc.call(coordinator_of(self._catalogue, group), request)
         except PlaitError as error:

@@ -12,7 +12,7 @@ from functools import partial
 
 import trio
 
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import TopicSettings
 from node.broker.service import BrokerService
 from node.partition.actor import Partition
@@ -105,7 +105,7 @@ class TopicLogs(BrokerService):
         return int(start)
 
     def _check_features(self) -> None:
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
 
     async def _wait(self, local: _Local, remote: _Remote, options: FetchOptions) -> None:
         """Return once `min_bytes` are available, a partition has an error to report, or the wait has ended."""

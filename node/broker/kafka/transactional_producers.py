@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.commands import (
     CompleteTransaction,
@@ -166,7 +166,7 @@ class TransactionalProducers(BrokerService):
 
     def _coordinator(self, name: str) -> Coordinator:
         catalogue = self._catalogue
-        check_features(ACCOUNTING_FEATURE, catalogue.features)
+        check_features(LEVEL_6, catalogue.features)
         coordinator = self._replicas.coordinator(coordinator_of(catalogue, name))
         if coordinator is None or not coordinator.replica.ready:
             raise NotLeader(

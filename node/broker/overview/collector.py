@@ -14,7 +14,7 @@ import trio
 from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from node.broker.overview.leader_reports import GroupReport, LeaderReports, PartitionReport
 from node.broker.overview.results import ConnectionInfo, Group, GroupOffset, Overview, total
 from node.broker.overview.rows import build_destination, group_offsets
@@ -194,7 +194,7 @@ class ClusterOverview(BrokerService):
     @spawned("overview report")
     async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
         result = await self._handle(head[0], msgpack.decode(payload))
-        if head[0] == "partitions" and self._catalogue.features < PARITY_FEATURE:
+        if head[0] == "partitions" and self._catalogue.features < LEVEL_7:
             result = {group: report[:-1] for group, report in result.items()}  # older nodes refuse `limits`
         return [], [msgpack.encode(result)]
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec import msgpack
 
-from cluster.model.features import ACCOUNTING_FEATURE, check_features
+from cluster.model.features import LEVEL_6, check_features
 from node.broker.redis.glob import compile_glob
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable
@@ -102,7 +102,7 @@ class PubSub(BrokerService):
         return self._spawn("pubsub count", total())
 
     def _call_peers(self, head: list[Any], payload: bytes) -> list[Promise[ReceivedResponse]]:
-        check_features(ACCOUNTING_FEATURE, self._catalogue.features)
+        check_features(LEVEL_6, self._catalogue.features)
         return [
             self._peers.call(node, CHANNEL, head, [payload], PEER_TIMEOUT_MS) for node in self._peers.nodes_up()
         ]

@@ -17,7 +17,7 @@ from cluster.catalogue.keys import STRINGS_TOPIC, VALUE_BYTES_MAX
 from cluster.catalogue.machine import Result
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import CreateTopic
-from cluster.model.features import PARITY_FEATURE, check_features
+from cluster.model.features import LEVEL_7, check_features
 from cluster.model.key_commands import ChangeKeys, MoveStrings
 from node.broker.redis.keys import KeyService
 from node.broker.service import BrokerContext, BrokerService
@@ -77,7 +77,7 @@ class StringService(BrokerService):
         """Run the first operations in order, and at least one. A PlaitError is that of all of `first_page`."""
         operations = first_page(operations)
         is_read = all(each.action in READS for each in operations)
-        if self._catalogue.topic(STRINGS_TOPIC) is None and self._catalogue.features >= PARITY_FEATURE:
+        if self._catalogue.topic(STRINGS_TOPIC) is None and self._catalogue.features >= LEVEL_7:
             if any(each.action in GROWING for each in operations) or (
                 self._catalogue.keys.strings and not is_read
             ):
@@ -171,7 +171,7 @@ class StringService(BrokerService):
                 return Outcome(0, [], "too_large")
             return Outcome(len(values) - values.count(None), values)
         if operation.action.startswith("add") or len(operation.values) > 1:
-            check_features(PARITY_FEATURE, self._catalogue.features)
+            check_features(LEVEL_7, self._catalogue.features)
         change = ChangeKeys(
             operation.action,
             keys,

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, Command, CreateTopic, ResizeTopic, feature_of
 from cluster.model.definition_commands import ChangeClusterSettings
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
+from cluster.model.features import LEVEL_5
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
@@ -28,7 +28,7 @@ def test_only_named_settings_change() -> None:
     assert changed.settings.max_backlog_records == 7
     assert (changed.topic_id, changed.groups) == (before.topic_id, before.groups)
     assert harness.catalogue.topic("orders") == changed == harness.restored().topic("orders")
-    assert harness.catalogue.features_used == EXTENDED_OPERATIONS_FEATURE
+    assert harness.catalogue.features_used == LEVEL_5
 
 
 def test_create_is_idempotent_only_with_current_settings() -> None:
@@ -41,7 +41,7 @@ def test_create_is_idempotent_only_with_current_settings() -> None:
 def test_the_same_values_again_change_nothing() -> None:
     harness = harness_with_queue(lease_ms=500)
     assert not harness.changes(ChangeTopic("orders", {"lease_ms": 500}, 5))
-    assert harness.catalogue.features_used < EXTENDED_OPERATIONS_FEATURE
+    assert harness.catalogue.features_used < LEVEL_5
 
 
 @pytest.mark.parametrize(

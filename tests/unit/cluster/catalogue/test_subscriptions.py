@@ -17,7 +17,7 @@ from cluster.model.commands import (
     SetLiveness,
     feature_of,
 )
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, FEATURES
+from cluster.model.features import FEATURES, LEVEL_5
 from cluster.model.subscription_commands import (
     ExpireSubscription,
     RegisterConsumer,
@@ -156,11 +156,11 @@ def test_subscription_limits_are_enforced(harness: CatalogueHarness, monkeypatch
 def test_snapshot_keeps_old_format_without_subscriptions(harness: CatalogueHarness) -> None:
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
     command = Subscribe("events", "one", {}, 5)
-    assert feature_of(command) == EXTENDED_OPERATIONS_FEATURE
+    assert feature_of(command) == LEVEL_5
     old = CatalogueHarness()
     old.refused(command, errors.Unavailable)
     harness.value(command)
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SECTIONS_SNAPSHOT_FORMAT
-    assert harness.restored().features_used == EXTENDED_OPERATIONS_FEATURE
+    assert harness.restored().features_used == LEVEL_5
     harness.value(Unsubscribe("events", "one", 5))
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT

@@ -21,7 +21,7 @@ from cluster.model.commands import (
     feature_of,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, CreateVirtualHost, DeclareExchange, PutUser
-from cluster.model.features import ATTRIBUTES_FEATURE, DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES
+from cluster.model.features import FEATURES, LEVEL_3, LEVEL_4, LEVEL_5
 from cluster.model.subscription_commands import Subscribe
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
@@ -66,7 +66,7 @@ def test_restoring_an_older_snapshot_clears_definitions():
 @pytest.mark.parametrize("command", NEWS)
 def test_new_commands_require_support_on_every_node(command: Command):
     catalogue = restored()
-    assert feature_of(command) == DEFINITIONS_FEATURE > catalogue.features
+    assert feature_of(command) == LEVEL_3 > catalogue.features
     result = catalogue.apply_command(100, encode_command(command))
     assert isinstance(result.error, errors.Unavailable)
     assert "upgrade the others" in result.error.message
@@ -80,7 +80,7 @@ def test_older_nodes_can_read_snapshots_until_something_new_is_used(command: Com
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
     assert harness.changes(command)
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
-    assert harness.restored().features_used == DEFINITIONS_FEATURE
+    assert harness.restored().features_used == LEVEL_3
 
 
 def test_new_features_are_enabled_after_the_last_node_upgrades():
@@ -97,7 +97,7 @@ def test_new_features_are_enabled_after_the_last_node_upgrades():
 
 def test_old_node_is_rejected_once_a_feature_is_used():
     harness = modern()
-    old = DEFINITIONS_FEATURE - 1
+    old = LEVEL_3 - 1
     assert harness.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
     harness.value(NEWS[0])
     assert "version" in harness.refused(AddNode(55, "b", "b:2", "b:1", "", old, 6), errors.BadRequest).message
@@ -108,7 +108,7 @@ def test_old_node_is_rejected_once_a_feature_is_used():
 
 def test_activating_depth_feature_level_rejects_older_nodes():
     harness = modern()
-    old = EXTENDED_OPERATIONS_FEATURE - 1
+    old = LEVEL_5 - 1
     assert (harness.catalogue.features_supported, harness.catalogue.features) == (FEATURES, old)
     assert harness.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
     assert harness.changes(ActivateFeatures(FEATURES, 6))
@@ -120,7 +120,7 @@ def test_activating_depth_feature_level_rejects_older_nodes():
 
 def test_unsupported_feature_level_cannot_be_activated():
     harness = modern()
-    old = EXTENDED_OPERATIONS_FEATURE - 1
+    old = LEVEL_5 - 1
     harness.value(AddNode(44, "a", "a:2", "a:1", "", old, 5))
     harness.value(RegisterNode(2, "a", 6, 1, features=old))
     harness.refused(ActivateFeatures(FEATURES, 7), errors.Unavailable)
@@ -139,7 +139,7 @@ def test_no_op_command_does_not_mark_its_feature_used():
 
 def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
     new = CreateTopic("queue", "q", {"delay_ms": 5}, 6)
-    assert feature_of(new) == ATTRIBUTES_FEATURE
+    assert feature_of(new) == LEVEL_4
     catalogue = restored()
     assert isinstance(catalogue.apply_command(100, encode_command(new)).error, errors.Unavailable)
     harness = modern()
@@ -148,7 +148,7 @@ def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
     harness.value(new)
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
     restored_catalogue = harness.restored()
-    assert restored_catalogue.features_used == ATTRIBUTES_FEATURE
+    assert restored_catalogue.features_used == LEVEL_4
     assert restored_catalogue.topic("q").settings.delay_ms == 5
 
 

@@ -20,7 +20,7 @@ from cluster.model.definition_commands import (
     SetPermissions,
     Unbind,
 )
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.model.field_tables import ARGUMENTS_BYTES_MAX
 from plait.wire import errors
 from plait.wire.native.requests.exchanges import PREDECLARED
@@ -149,7 +149,7 @@ def test_exchange_binding_and_virtual_host_counts_are_limited(harness, monkeypat
     assert not harness.changes(bind("x", "orders"))
     harness.value(CreateVirtualHost("a", "a", 5))
     harness.refused(CreateVirtualHost("b", "b", 5), errors.LimitReached)
-    harness.do(ActivateFeatures(PARITY_FEATURE, 5))
+    harness.do(ActivateFeatures(LEVEL_7, 5))
     assert harness.changes(exchange("y"))
     assert harness.changes(bind("x", "audit"))
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, FEATURES
+from cluster.model.features import FEATURES, LEVEL_5
 from node.delivery.attributes import RecordAttributes
 from node.delivery.snapshot import snapshot_subscription
 from node.delivery.subscription import SharedSubscription
@@ -215,7 +215,7 @@ def test_steps_per_round_double_up_to_the_limit() -> None:
 )
 def test_older_feature_level_uses_unchunked_commands(command: list[Any]) -> None:
     commands: list[QueuedCommand] = []
-    enqueue(commands, command, lambda _: None, EXTENDED_OPERATIONS_FEATURE - 1)
+    enqueue(commands, command, lambda _: None, LEVEL_5 - 1)
     assert [each for each, _ in commands] == [command]
 
 

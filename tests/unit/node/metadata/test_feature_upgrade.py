@@ -20,7 +20,7 @@ from cluster.model.commands import (
     RemoveNode,
     encode_command,
 )
-from cluster.model.features import ACTIVATION_FEATURE, FEATURES
+from cluster.model.features import FEATURES, LEVEL_5
 from node.groups.command_replica import CommandReplica
 from node.metadata.feature_upgrade import FeatureUpgrader
 from plait.wire.errors import NotLeader
@@ -30,7 +30,7 @@ from replication.runtime.actor import Host
 from replication.runtime.promise import Promise
 from tests.unit.replication.runtime.test_actor import TrioClock
 
-OLD = ACTIVATION_FEATURE - 1
+OLD = LEVEL_5 - 1
 
 
 class Cluster:

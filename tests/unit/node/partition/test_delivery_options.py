@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from cluster.admission.limits import NodePressure
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
-from cluster.model.features import ATTRIBUTES_FEATURE
+from cluster.model.features import LEVEL_4
 from cluster.model.topic_settings import QueueSettings
 from node.partition import publish as publishing_module
 from node.partition.mailbox import Submit
@@ -113,7 +113,7 @@ def test_invalid_option_is_rejected_before_proposal() -> None:
 
 def test_options_require_their_feature_level() -> None:
     leader = Leader()
-    leader.publishing.features = lambda: ATTRIBUTES_FEATURE - 1
+    leader.publishing.features = lambda: LEVEL_4 - 1
     assert isinstance(leader.send(LATER).promise.error, Unavailable)
     leader.send(PLAIN)
     leader.commit()

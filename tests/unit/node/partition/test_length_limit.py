@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.model.features import ACCOUNTING_FEATURE, PARITY_FEATURE
+from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import settings_from
 from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.delivery.record_state import Blame, Loss
@@ -164,14 +164,14 @@ def test_admission_counts_uncommitted_batches_leases_and_acks():
 
 def test_a_queue_gets_the_new_rules_only_when_every_node_knows_them():
     queue = AmqpQueue({"x-max-length": 1, "x-max-length-bytes": 500, "x-max-priority": 255})
-    queue.set_features(ACCOUNTING_FEATURE)
+    queue.set_features(LEVEL_6)
     for _ in range(2):
         queue.publish([1], 200)
         queue.commit()
     assert queue.ready() == [1]
     stored = [read_attributes(entry.payload)[0] for entry in queue.group.log if entry.kind == KIND_BATCH]
     assert {(each.priority, each.size_bytes) for each in stored} == {(7, 0)}
-    queue.set_features(PARITY_FEATURE)
+    queue.set_features(LEVEL_7)
     queue.consume(1)
     queue.commit()
     queue.publish([500], 200)

@@ -12,7 +12,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from cluster.admission.limit_log import LimitCounts, LimitLog
-from cluster.model.features import PARITY_FEATURE
+from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import TopicSettings
 from node.partition import log_cleaner as cleaning
 from node.partition.context import PartitionContext
@@ -42,7 +42,7 @@ class Context:
     tasks: Tasks
     clock: Clock
     compaction_lock: trio.Lock = field(default_factory=trio.Lock)
-    level: int = PARITY_FEATURE
+    level: int = LEVEL_7
 
     def features(self) -> int:
         return self.level
@@ -244,7 +244,7 @@ async def test_gap_limit_prefers_the_longest_gaps_until_the_upgrade(
     monkeypatch.setattr(cleaning, "GAPS_MAX", 2)
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
-        world.context.level = PARITY_FEATURE - 1
+        world.context.level = LEVEL_7 - 1
         old = [
             ("a", b"1"),
             ("x", b"1"),
@@ -264,7 +264,7 @@ async def test_gap_limit_prefers_the_longest_gaps_until_the_upgrade(
         await world.compact()
         assert len(world.state.compaction.snapshot()) == 4, "the format of the releases"
         assert world.limit_counts == {"compaction_gaps": 1}
-        world.context.level = PARITY_FEATURE
+        world.context.level = LEVEL_7
         world.stamp_ms += cleaning.PASS_INTERVAL_MAX_MS
         await world.compact()
         assert world.pairs() == [("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
