@@ -32,8 +32,8 @@ from cluster.model.commands import (
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import FEATURES, LEVEL_7
-from cluster.model.key_commands import KeyCommand, RewindTime
 from cluster.model.nodes import Node as ClusterNode
+from cluster.model.redis_key_commands import KeyCommand, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.auto_delete.dead_letter_drain import AutoDeleter, DeadLetterProbe
 from node.broker.auto_delete.ephemeral_subscriptions import EphemeralSubscriptions
@@ -47,13 +47,6 @@ from node.broker.service import BrokerContext
 from node.broker.topology import Topology
 from node.clock.cluster_clock import ClusterClock
 from node.clock.monitor import ClockMonitor
-from node.groups.announcements import Announcements
-from node.groups.controlled_shutdown import ControlledShutdown
-from node.groups.disk_alarms import DiskAlarms
-from node.groups.leader_cache import LeaderCache
-from node.groups.preferred_leader import LeaderBalancer
-from node.groups.reassignment import Reassigner
-from node.groups.registry import GroupRegistry
 from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
 from node.metadata.feature_upgrade import FeatureUpgrader
@@ -66,6 +59,13 @@ from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, He
 from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.status import StatusService
 from node.partition.context import PartitionContext
+from node.raft_groups.announcements import Announcements
+from node.raft_groups.controlled_shutdown import ControlledShutdown
+from node.raft_groups.disk_alarms import DiskAlarms
+from node.raft_groups.leader_cache import LeaderCache
+from node.raft_groups.preferred_leader import LeaderBalancer
+from node.raft_groups.reassignment import Reassigner
+from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
 from node.routing.consumer_cleanup import ConsumerCleanup
 from node.routing.consumer_proxy import ConsumerRouter

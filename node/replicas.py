@@ -14,8 +14,8 @@ from functools import partial
 import structlog
 import trio
 
-from cluster.catalogue.keys import STRINGS_TOPIC
 from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP, Catalogue, Result
+from cluster.catalogue.redis_keys import STRINGS_TOPIC
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import (
     AddNode,
@@ -29,21 +29,21 @@ from cluster.model.commands import (
     ResizeTopic,
     SetLiveness,
 )
-from cluster.model.key_commands import MoveStrings
+from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import keeps_unmoved
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import CoordinatorRegistry
-from node.groups.command_replica import CommandReplica
-from node.groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.mailbox import NodesChanged, SubscriptionsChanged
 from node.partition.publish import Publish
+from node.raft_groups.command_replica import CommandReplica
+from node.raft_groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
 from node.records.delivery_options import OptionRun
+from node.redis_strings.replica import StringReplica
 from node.rpc.base import post
-from node.strings.replica import StringReplica
 from node.structures.shared_event import set_and_share
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group

@@ -15,7 +15,7 @@ from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.command_features import feature_to_apply
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
-from cluster.catalogue.keys import STRINGS_TOPIC, Keys
+from cluster.catalogue.redis_keys import STRINGS_TOPIC, Keys
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.account_commands import AccountCommand
@@ -51,8 +51,8 @@ from cluster.model.features import (
     check_features,
 )
 from cluster.model.kafka_configs import created_by_kafka
-from cluster.model.key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
 from cluster.model.nodes import Node, Nodes
+from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from

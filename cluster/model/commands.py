@@ -12,8 +12,8 @@ from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import (
     FIRST_FEATURE,
 )
-from cluster.model.key_commands import KeyCommand, MoveStrings, RewindTime
 from cluster.model.names import feature_of_name
+from cluster.model.redis_key_commands import KeyCommand, MoveStrings, RewindTime
 from cluster.model.subscription_commands import (
     ChangeSubscription,
     Subscribe,

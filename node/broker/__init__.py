@@ -1,8 +1,8 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
 from cluster.auth.principal import ANONYMOUS
-from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_topic_name
+from cluster.model.redis_key_commands import ChangeKeys
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.session import BrokerSession
@@ -48,11 +48,11 @@ from node.coordinator.seek_watchers import Position
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
-from node.partition.browse import PendingQuery, TraceQuery
-from node.partition.browse_cursor import PeekQuery
-from node.partition.fetch import Fetched, Located
-from node.partition.publish import Published
-from node.partition.redrive_mover import NO_QUEUE
+from node.partition.browse.browser import PendingQuery, TraceQuery
+from node.partition.browse.cursor import PeekQuery
+from node.partition.dead_letters.redrive_mover import NO_QUEUE
+from node.partition.mailbox import Published
+from node.partition.reading.fetch import Fetched, Located
 from node.routing.accumulator import is_buffer_full
 from node.routing.publish_forwarder import FlowControl
 from node.state.redrive import NO_LIMIT, TARGET_DELETED, RedriveSpec, TaskRecord

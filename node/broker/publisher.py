@@ -9,13 +9,14 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
 from node.broker.resolver import NameResolver
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.partition.dead_letter_mover import TargetPartition
-from node.partition.publish import PUBLISH_WAIT_MS, Published
+from node.partition.context import TargetPartition
+from node.partition.mailbox import Published
+from node.partition.publish import PUBLISH_WAIT_MS
 from node.records.validation import BatchValidator, batch_limits, check_batch, valid_timestamps
-from node.routing.ordered_lanes import OrderedLanes
+from node.routing.ordered_publisher import OrderedPublisher
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import FlowControl, PublishForwarder
-from node.rpc.dedup import FindOriginalsRpc, Originals
+from node.rpc.queues import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, read_header, validate
 from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError
@@ -32,7 +33,7 @@ class Publisher(BrokerService):
     def __init__(self, context: BrokerContext, forwarder: PublishForwarder, partitioner: Partitioner) -> None:
         super().__init__(context)
         self._forwarder = forwarder
-        self._lanes = OrderedLanes(forwarder)
+        self._ordered = OrderedPublisher(forwarder)
         self._partitioner = partitioner
         self._validator = BatchValidator(context.tasks)
 
@@ -147,7 +148,7 @@ class Publisher(BrokerService):
         group, name = topic.groups[number], f"{topic.name}/{number}"
         if flow is None:
             return self._forwarder.publish(group, name, batch, header, client, wait_ms)
-        return self._lanes.publish(flow, group, name, batch, header, client, wait_ms)
+        return self._ordered.publish(flow, group, name, batch, header, client, wait_ms)
 
 
 def publish_dead_letters(

@@ -9,7 +9,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.leader_lookup import Leader
 from node.broker.service import BrokerContext, BrokerService
 from node.coordinator.registry import coordinator_of
-from node.groups.announcements import Address, Announcements
+from node.raft_groups.announcements import Address, Announcements
 from replication.runtime.promise import Promise
 from replication.storage.store import Store
 

@@ -31,7 +31,7 @@ from node.rpc.transactions import (
     StageOffsetsRpc,
     TransactionalCommandRpc,
 )
-from node.state.handlers import transactions
+from node.state.commands import transactions
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 
 

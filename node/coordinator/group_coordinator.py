@@ -13,17 +13,6 @@ from typing import Any
 import cbor2
 
 from cluster.catalogue.topics import Topic
-from cluster.consumer_groups.classic import ClassicGroup, ClassicGroups
-from cluster.consumer_groups.classic_commands import (
-    CLASSIC_COMMAND,
-    Assign,
-    ClassicCommand,
-    Join,
-    Leave,
-    NoteEmpty,
-    TimeOutRebalance,
-    decode_classic_command,
-)
 from cluster.consumer_groups.commands import (
     GROUP_COMMAND,
     AcknowledgeAssignment,
@@ -35,15 +24,26 @@ from cluster.consumer_groups.commands import (
     encode_group_command,
 )
 from cluster.consumer_groups.deadlines import Deadlines
-from cluster.consumer_groups.heartbeats import HEARTBEAT_COMMAND, apply_heartbeat, decode_heartbeat
+from cluster.consumer_groups.kafka.classic import ClassicGroup, ClassicGroups
+from cluster.consumer_groups.kafka.classic_commands import (
+    CLASSIC_COMMAND,
+    Assign,
+    ClassicCommand,
+    Join,
+    Leave,
+    NoteEmpty,
+    TimeOutRebalance,
+    decode_classic_command,
+)
+from cluster.consumer_groups.kafka.consumer_protocol import HEARTBEAT_COMMAND, apply_heartbeat, decode_heartbeat
 from cluster.consumer_groups.limits import LEVEL_6_LIMITS, LIMITS
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
 from node.clock.cluster_clock import ClockStatus
-from node.coordinator.classic_coordinator import ClassicCoordinator
-from node.coordinator.group_offsets import GROUP_OFFSETS_COMMAND, apply_group_offsets
-from node.coordinator.group_reports import describe_for_sdk, topics_of
+from node.coordinator.kafka.classic_coordinator import ClassicCoordinator
+from node.coordinator.kafka.group_offsets import GROUP_OFFSETS_COMMAND, apply_group_offsets
+from node.coordinator.kafka.group_reports import describe_for_sdk, topics_of
 from node.coordinator.offsets import (
     ANY_SEEK,
     CommitOffsets,
@@ -56,7 +56,7 @@ from node.coordinator.offsets import (
 from node.coordinator.pending_offsets import CoordinatedTransactions
 from node.coordinator.seek_watchers import SEEK_WAIT_MS_MAX, Position, SeekWatchers
 from node.coordinator.transaction_coordinator import SendMarker, TransactionCoordinator
-from node.groups.command_replica import CommandReplica
+from node.raft_groups.command_replica import CommandReplica
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from replication.group.driver import Group
 from replication.machine.interface import NewerVersion, RestoreCallback, Steps, gather_steps

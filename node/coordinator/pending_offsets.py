@@ -17,8 +17,8 @@ from typing import Any
 
 import cbor2
 
-from cluster.consumer_groups.classic import ClassicGroups
 from cluster.consumer_groups.commands import CommitAsMember
+from cluster.consumer_groups.kafka.classic import ClassicGroups
 from cluster.consumer_groups.membership import GroupMembership
 from cluster.transactions.commands import (
     OpenOffsets,

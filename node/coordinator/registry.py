@@ -1,7 +1,7 @@
 """This node's coordinator replicas, and the mapping from subscriptions to coordinators.
 
 A subscription's name hashes to one partition of the internal coordinator topic. Requests reach that partition's
-leader through the RPCs in node/rpc/groups.py.
+leader through the RPCs in node/rpc/consumer_groups.py.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from cluster.model.names import feature_of_name
 from node.clock.cluster_clock import ClockStatus
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.transaction_coordinator import SendMarker
-from node.groups.leader_hints import LeaderHints
-from node.groups.registry import GroupRegistry, initial_membership
+from node.raft_groups.leader_hints import LeaderHints
+from node.raft_groups.registry import GroupRegistry, initial_membership
 from plait.wire.errors import Unavailable
 from plait.wire.partitioning import partition_for_key
 from replication.group.driver import Group

@@ -23,7 +23,7 @@ from cluster.transactions.commands import (
     encode_transaction_command,
 )
 from cluster.transactions.table import IDLE, STATES, Decision, ProducerEpoch, Transaction, TransactionTable
-from node.groups.command_replica import CommandReplica
+from node.raft_groups.command_replica import CommandReplica
 from plait.wire.errors import NotFound, Overloaded
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host

@@ -14,8 +14,8 @@ from typing import Any
 
 from cluster.model.features import LEVEL_5
 from node.delivery.subscription import Settled
-from node.state.handlers.declaration import ENTRY_RANGES_MAX, Costs
-from node.state.handlers.table import declaration_of
+from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs
+from node.state.commands.table import declaration_of
 from node.structures.ranges import Range, normalize
 from plait.wire.errors import PlaitError
 

@@ -21,7 +21,7 @@ from node.dispatch.lease_selector import LeaseSelector
 from node.dispatch.poison_isolation import isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.cache import RecordCache
-from node.state.handlers.declaration import ENTRY_RANGES_MAX
+from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.empty_deque import EMPTY_DEQUE

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from itertools import islice
 
 from node.delivery.subscription import SharedSubscription
-from node.state.handlers.declaration import ENTRY_RANGES_MAX
+from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, normalize
 
 TURN_RECORDS = 3

@@ -25,9 +25,9 @@ from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand, Waiter, combine_results, ignore_result
 from node.dispatch.consumer import Grant
 from node.records.entries import LEASE_POSITIONS, Command
-from node.state.handlers import leases as lease_commands
-from node.state.handlers.declaration import ENTRY_RANGES_MAX
-from node.state.handlers.table import declaration_of
+from node.state.commands import leases as lease_commands
+from node.state.commands.declaration import ENTRY_RANGES_MAX
+from node.state.commands.table import declaration_of
 from node.structures.ranges import Range
 from plait.wire.errors import PlaitError
 

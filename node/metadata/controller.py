@@ -1,8 +1,8 @@
 """The cluster controller: detects dead nodes, removes drained ones and rebalances replicas.
 
 The controller writes the decisions of cluster/placement/rebalance.py to the catalogue, and each group's leader
-carries them out (node/groups/reassignment.py). It has no durable state; a new catalogue leader scans all groups
-again.
+carries them out (node/raft_groups/reassignment.py). It has no durable state; a new catalogue leader scans all
+groups again.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Any
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import ActivateFeatures, RegisterNode, decode_command, encode_command
 from cluster.model.features import LEVEL_5
-from node.groups.command_replica import CommandReplica
+from node.raft_groups.command_replica import CommandReplica
 from replication.runtime.actor import Actor, Host
 
 CHECK_INTERVAL_MS = 50

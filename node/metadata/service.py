@@ -37,13 +37,13 @@ from cluster.model.commands import (
 )
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import check_features
-from cluster.model.key_commands import KeyCommand
 from cluster.model.nodes import Node
+from cluster.model.redis_key_commands import KeyCommand
 from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
-from node.groups.command_replica import CommandReplica
-from node.groups.leader_hints import LeaderHints
 from node.metadata.copier import CatalogueCopier
 from node.metadata.rpc import CatalogueRpc
+from node.raft_groups.command_replica import CommandReplica
+from node.raft_groups.leader_hints import LeaderHints
 from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.native.requests.backup import is_restore_marker

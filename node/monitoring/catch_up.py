@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.groups.registry import GroupRegistry
 from node.monitoring.health import Health
 from node.monitoring.status import CHANNEL as STATUS_CHANNEL
 from node.monitoring.status import STATUS_MS
 from node.monitoring.totals import in_slices
+from node.raft_groups.registry import GroupRegistry
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Role

@@ -14,13 +14,13 @@ import trio
 from cluster.admission.limits import NodePressure
 from node.clock.monitor import ClockMonitor
 from node.delivery.discard_counts import DISCARD_REASONS
-from node.groups.registry import GroupRegistry
 from node.metadata.service import Metadata
 from node.monitoring import metrics
 from node.monitoring.health import Health
 from node.monitoring.prometheus import Page, Source
 from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
+from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
 from plait.version import __version__
 from replication.peers.peers import Peers

@@ -9,7 +9,7 @@ import structlog
 
 from cluster.admission.limits import NodePressure, Storage
 from cluster.catalogue.cluster_settings import ClusterSettings
-from node.groups.leadership_log import LeadershipLog
+from node.raft_groups.leadership_log import LeadershipLog
 from replication.runtime.environment import NS_PER_MS, Environment
 from replication.storage.store import Store
 

@@ -13,10 +13,10 @@ import trio
 
 from cluster.admission.limit_log import LimitLog
 from cluster.catalogue.machine import Catalogue
-from node.groups.registry import GroupRegistry
 from node.monitoring.health import Health
 from node.monitoring.partition_health import Leaderships, PartitionHealth, partition_name
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
+from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
 from plait.version import __version__
 from plait.wire.errors import BadRequest, PlaitError

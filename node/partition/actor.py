@@ -22,28 +22,28 @@ from cluster.model.topic_settings import QueueSettings, stamps_append_time
 from node.clock.cluster_clock import STEP_MS
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
-from node.groups.disk_alarms import quorum_disk_pressure
-from node.partition.browse import Browser
-from node.partition.clock import LogClock
+from node.partition.backup.exporter import Exporter
+from node.partition.backup.importer import Importer
+from node.partition.browse.browser import Browser
+from node.partition.consuming.delivery_policy import DeliveryPolicy
+from node.partition.consuming.queue_lifecycle import QueueLifecycle
+from node.partition.consuming.subscription_sync import SubscriptionSync
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
-from node.partition.delivery_policy import DeliveryPolicy
-from node.partition.exporter import Exporter
-from node.partition.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
-from node.partition.importer import Importer
+from node.partition.dead_letters.movers import Movers
 from node.partition.leader import PartitionLeader
 from node.partition.length_limit import admission_limits, length_limit_of
-from node.partition.log_cleaner import LogCleaner
+from node.partition.log_clock import LogClock
 from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
-from node.partition.movers import Movers
 from node.partition.publish import PublishHandler
-from node.partition.queue_lifecycle import QueueLifecycle
-from node.partition.retention import Retention
+from node.partition.reading.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
+from node.partition.redis.stream_group_reads import StreamGroupReads
+from node.partition.redis.stream_reader import StreamReader
+from node.partition.retention.compaction import LogCleaner
+from node.partition.retention.topic_retention import Retention
 from node.partition.settings_barrier import SettingsBarrier
-from node.partition.stream_group_reads import StreamGroupReads
-from node.partition.stream_reader import StreamReader
-from node.partition.subscription_sync import SubscriptionSync
 from node.partition.time_correction import correct_time
+from node.raft_groups.disk_alarms import quorum_disk_pressure
 from node.records.cache import RecordCache
 from node.records.entries import KIND_COMMANDS
 from node.state.machine import PartitionState

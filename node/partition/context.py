@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import trio
 
@@ -15,10 +15,10 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import FEATURES, LEVEL_7
 from node.clock.cluster_clock import ClockStatus
 from node.delivery.inflight_window import WINDOW_LIMIT
-from node.groups.leader_hints import LeaderHints
 from node.partition.counters import TrafficCounters
-from node.partition.dead_letter_mover import SendBatch
 from node.partition.discard_log import DiscardLog
+from node.partition.mailbox import Published
+from node.raft_groups.leader_hints import LeaderHints
 from node.records.validation import BatchValidator
 from node.state.routed_dead_letters import Route
 from plait.wire.errors import Unavailable
@@ -32,6 +32,19 @@ from replication.runtime.promise import Promise, rejected
 
 async def _no_dead_letters(_: Topic) -> bool:
     return False
+
+
+class TargetPartition(NamedTuple):
+    """The partition of a queue that a redrive moves messages to."""
+
+    name: str
+    partition: int
+    group: int
+    """The partition's Raft group, which differs if the queue was recreated."""
+
+
+SendBatch = Callable[[str | TargetPartition, int, bytes], Promise[Published]]
+"""Publishes a batch to another queue. The arguments are the target queue, the source Raft group and the batch."""
 
 
 class DeadLetterRouter(Protocol):

@@ -9,7 +9,7 @@ from cluster.admission.limits import Backlog
 from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
 from node.partition.actor import Partition
-from node.state.stream_groups import StreamGroup
+from node.state.redis.stream_groups import StreamGroup
 
 POLLED_MS = 30_000
 """How long a pull consumer counts as a consumer after its last request."""

@@ -16,12 +16,15 @@ from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import Waiter, ignore_result
 from node.dispatch.consumer import UNRANKED
 from node.dispatch.dispatcher import Dispatcher
-from node.partition.clock import LogClock
+from node.partition.consuming.delivery_policy import DeliveryPolicy
+from node.partition.consuming.lease_expiry import LeaseExpiry
+from node.partition.consuming.orphaned_leases import OrphanedLeases
+from node.partition.consuming.pull_receive import CancelReceive, Receive, ReceiveHandler
+from node.partition.consuming.queue_lifecycle import QueueLifecycle
+from node.partition.consuming.subscription_sync import SubscriptionSync
 from node.partition.context import PartitionContext
-from node.partition.delivery_policy import DeliveryPolicy
-from node.partition.fetch import Fetch, FetchHandler, Locate
-from node.partition.lease_expiry import LeaseExpiry
-from node.partition.log_cleaner import LogCleaner
+from node.partition.dead_letters.movers import Movers
+from node.partition.log_clock import LogClock
 from node.partition.mailbox import (
     Alarm,
     Attach,
@@ -37,20 +40,17 @@ from node.partition.mailbox import (
     Submit,
     SubscriptionsChanged,
 )
-from node.partition.movers import Movers
-from node.partition.orphaned_leases import OrphanedLeases
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.publish import Publish, PublishHandler, eviction_command
-from node.partition.queue_lifecycle import QueueLifecycle
-from node.partition.queue_retention import QueueRetention
-from node.partition.receive import CancelReceive, Receive, ReceiveHandler
-from node.partition.retention import Retention
+from node.partition.reading.fetch import Fetch, FetchHandler, Locate
+from node.partition.retention.compaction import LogCleaner
+from node.partition.retention.queue_retention import QueueRetention
+from node.partition.retention.topic_retention import Retention
 from node.partition.settings_barrier import configure_commands
-from node.partition.subscription_sync import SubscriptionSync
 from node.records.entries import Command
-from node.state.handlers import dead_letters
-from node.state.handlers import leases as lease_commands
-from node.state.handlers.table import declaration_of
+from node.state.commands import dead_letters
+from node.state.commands import leases as lease_commands
+from node.state.commands.table import declaration_of
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError, Unavailable
 from replication.group.driver import Group

@@ -28,8 +28,8 @@ from node.delivery.record_state import RETURNED
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.lease_selector import LeaseSelector
-from node.state.handlers import queues
-from node.state.handlers.declaration import ENTRY_RANGES_MAX
+from node.state.commands import queues
+from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import Range, extend, normalize, subtract
 from node.structures.ranges import count as count_offsets

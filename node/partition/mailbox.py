@@ -13,6 +13,22 @@ from replication.runtime.promise import Promise
 
 
 @dataclass(slots=True)
+class Published:
+    """The result of a publish that a majority of replicas has synced."""
+
+    partition: int
+    base_offset: int
+    timestamp_ms: int
+    """The log time at which the leader accepted the batch."""
+    throttle_ms: int
+    """How long the producer should wait before publishing again."""
+    duplicate: bool
+    """Whether an earlier request from the same producer had already stored the batch."""
+    start_offset: int = 0
+    """A lower bound on the partition's first offset. It is exact for a new batch on the local leader."""
+
+
+@dataclass(slots=True)
 class Attach:
     """Attach or reattach a consumer. Records leased to it after `delivered` are sent again."""
 

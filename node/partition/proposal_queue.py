@@ -15,7 +15,7 @@ from node.dispatch.soft_leases import SoftLeases
 from node.partition.context import PartitionContext
 from node.partition.publish import Publish, PublishHandler
 from node.records.entries import KIND_COMMANDS, encode_commands
-from node.state.handlers.table import declaration_of
+from node.state.commands.table import declaration_of
 from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.group.driver import Group

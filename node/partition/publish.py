@@ -26,7 +26,8 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
 from node.partition.length_limit import LengthLimit, LengthLimiter
-from node.partition.stream_ids import AppendRequest, IdAssigner
+from node.partition.mailbox import Published
+from node.partition.redis.stream_ids import AppendRequest, IdAssigner
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
     OptionRun,
@@ -36,11 +37,11 @@ from node.records.delivery_options import (
     resolve_attributes,
 )
 from node.records.entries import KEEPS_SENDERS, KIND_BATCH, encode_batch
-from node.records.stream_ids import ID_MAX
+from node.records.redis.stream_ids import ID_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
+from node.state.commands import queues
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
-from node.state.handlers import queues
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned, read_header
@@ -80,22 +81,6 @@ class BatchKind(IntEnum):
     """Single messages that a node has collected, and splits if they are refused."""
     REJECTED = 2
     """Messages that the queue has refused as full, to be stored only as dead letters."""
-
-
-@dataclass(slots=True)
-class Published:
-    """The result of a publish that a majority of replicas has synced."""
-
-    partition: int
-    base_offset: int
-    timestamp_ms: int
-    """The log time at which the leader accepted the batch."""
-    throttle_ms: int
-    """How long the producer should wait before publishing again."""
-    duplicate: bool
-    """Whether an earlier request from the same producer had already stored the batch."""
-    start_offset: int = 0
-    """A lower bound on the partition's first offset. It is exact for a new batch on the local leader."""
 
 
 @dataclass(slots=True)
@@ -154,7 +139,7 @@ class PublishHandler:
         self.stamps_append_time = False
         """Whether the leader replaces the producer's timestamps with its own (Kafka's LogAppendTime)."""
         self.is_importing = False
-        """Whether publishes are refused because a backup is being restored (node/partition/importer.py)."""
+        """Whether publishes are refused because a backup is being restored (node/partition/backup/importer.py)."""
         self.cluster_is_restoring: Callable[[], bool] = lambda: False
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""

@@ -15,10 +15,10 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_4, LEVEL_5, LEVEL_6
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, keeps_unmoved
 from node.delivery.record_state import Rules
-from node.groups.controlled_shutdown import choose_successor
 from node.partition.context import PartitionContext
+from node.raft_groups.controlled_shutdown import choose_successor
+from node.state.commands import dead_letters, queues
 from node.state.dead_letter_outbox import VIA_EXCHANGE
-from node.state.handlers import dead_letters, queues
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange

@@ -13,11 +13,11 @@ import structlog
 
 from cluster.model.features import LEVEL_7
 from node.clock.cluster_clock import STEP_MS
-from node.partition.clock import LogClock
 from node.partition.context import PartitionContext
+from node.partition.log_clock import LogClock
 from node.partition.publish import PublishHandler
 from node.records.entries import KIND_COMMANDS, Command, encode_commands
-from node.state.handlers import time_shift
+from node.state.commands import time_shift
 from node.state.machine import PartitionState
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group

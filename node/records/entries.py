@@ -41,7 +41,7 @@ HAS_ATTRIBUTES = 0x01
 """Batch entry flag: record attributes (node/delivery/attributes.py) precede the batch."""
 
 HAS_STAMP = 0x02
-"""Batch entry flag, only in topics: stream IDs (node/records/stream_ids.py) precede the batch."""
+"""Batch entry flag, only in topics: stream IDs (node/records/redis/stream_ids.py) precede the batch."""
 
 KEEPS_SENDERS = 0x04
 """Batch entry flag from LEVEL_7 on: see `ForwardDedupTable.record`."""
@@ -55,7 +55,7 @@ _LENGTH = Struct(">I")
 
 
 class Command(IntEnum):
-    """The numbers of the partition commands, which node/state/handlers/ declares. Never reuse one."""
+    """The numbers of the partition commands, which node/state/commands/ declares. Never reuse one."""
 
     LEASE = 1
     ACK = 2

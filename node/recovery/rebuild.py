@@ -12,16 +12,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from cluster.catalogue.keys import STRINGS_TOPIC
 from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
+from cluster.catalogue.redis_keys import STRINGS_TOPIC
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Bootstrap, Command, CreateTopic, encode_command
 from cluster.model.features import LEVEL_7
-from cluster.model.key_commands import MoveStrings
 from cluster.model.nodes import Node
+from cluster.model.redis_key_commands import MoveStrings
 from node.coordinator.group_coordinator import CoordinatorState
-from node.groups.registry import split_log_id
 from node.metadata.identity import DISK_BITS, NodeIdentity, has_identity, read_identity, write_identity
+from node.raft_groups.registry import split_log_id
 from node.recovery import repair
 from node.recovery.old_members import find_running
 from node.recovery.replay import (
@@ -34,8 +34,8 @@ from node.recovery.replay import (
     replay_strings,
 )
 from node.recovery.report import Report, RewoundOffset, TopicReport
+from node.redis_strings.state import StringState
 from node.state.machine import PartitionState
-from node.strings.state import StringState
 from node.structures.ranges import Range, extend, subtract
 from plait.wire.errors import BadRequest, StorageDamaged
 from replication.machine.interface import run_steps

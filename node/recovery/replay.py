@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from cluster.catalogue.machine import Catalogue
 from node.coordinator.group_coordinator import CoordinatorState
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of
+from node.redis_strings.state import KIND_STRING_COMMAND, KIND_VALUE, SNAPSHOT_MAGIC, StringState
 from node.state.machine import PartitionState
-from node.strings.state import KIND_STRING_COMMAND, KIND_VALUE, SNAPSHOT_MAGIC, StringState
 from node.structures.ranges import Range, RangeSet, extend
 from plait.wire.batch import read_header
 from plait.wire.errors import PlaitError

@@ -19,7 +19,8 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_7
 from node.partition.length_limit import admission_limits, length_limit_of
-from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Published
+from node.partition.mailbox import Published
+from node.partition.publish import PUBLISH_WAIT_MS, BatchKind
 from node.routing.drop_counter import DropCounter
 from node.routing.publish_forwarder import (
     FlowControl,

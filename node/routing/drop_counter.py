@@ -8,7 +8,7 @@ from typing import Any
 from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import IdempotentCommandRpc
-from node.state.handlers import queues
+from node.state.commands import queues
 from replication.runtime.actor import Actor
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 from cluster.admission.limits import NodePressure
 from cluster.model.features import LEVEL_7
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch, TryNode
-from node.groups.leader_cache import LeaderCache
-from node.partition.mailbox import ClientGone
-from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Publish, Published, behind_refused_error
+from node.partition.mailbox import ClientGone, Published
+from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Publish, behind_refused_error
+from node.raft_groups.leader_cache import LeaderCache
 from node.replicas import Replicas
 from node.routing.rpc_client import is_transient, no_leader_error, search_timeout_error
 from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, remote_client_id

@@ -14,8 +14,8 @@ from functools import partial
 from typing import Any
 
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
+from node.partition.consuming.orphaned_leases import owners_without_deadline
 from node.partition.mailbox import Attach, Detach, PeerDown, Poll
-from node.partition.orphaned_leases import owners_without_deadline
 from node.replicas import Replicas
 from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable

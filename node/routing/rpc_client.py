@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import feature_error
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
-from node.groups.leader_cache import LeaderCache
-from node.partition.fetch import Fetched
+from node.partition.reading.fetch import Fetched
+from node.raft_groups.leader_cache import LeaderCache
 from node.routing.rpc_server import CHANNEL
 from node.rpc.base import LocalReplicas, Rpc, no_replica_error, run_rpc
 from node.rpc.partition import FetchRpc

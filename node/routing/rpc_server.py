@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from node.partition.mailbox import ClientGone, ClientsGone
-from node.partition.publish import Publish, Published
+from node.partition.mailbox import ClientGone, ClientsGone, Published
+from node.partition.publish import Publish
 from node.replicas import Replicas
 from node.rpc.base import Rpc, no_replica_error, run_rpc
 from node.rpc.registry import RPC_TYPES

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from dataclasses import dataclass
 
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.group_offsets import GroupOffset, fetch_group_offsets
+from node.coordinator.kafka.group_offsets import GroupOffset, fetch_group_offsets
 from node.rpc.base import (
     CoordinatorRead,
     rpc,

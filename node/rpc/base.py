@@ -14,8 +14,8 @@ from cluster.model.features import FIRST_FEATURE
 from node.coordinator.group_coordinator import Coordinator
 from node.partition.actor import Partition
 from node.partition.mailbox import Submit
+from node.redis_strings.replica import StringReplica
 from node.rpc.encodings import MESSAGE_PACK, Encoding
-from node.strings.replica import StringReplica
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
 from replication.peers.channels import Response
 from replication.runtime.actor import MailboxFull

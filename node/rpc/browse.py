@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from node.partition.actor import Partition
-from node.partition.browse import Browser, PendingQuery, TraceQuery
-from node.partition.browse_cursor import PeekQuery
+from node.partition.browse.browser import Browser, PendingQuery, TraceQuery
+from node.partition.browse.cursor import PeekQuery
 from node.rpc.base import (
     PartitionRpc,
     rpc,
     submit,
 )
 from node.rpc.encodings import HEADER
-from node.state.handlers import lease_expiry
+from node.state.commands import lease_expiry
 from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise

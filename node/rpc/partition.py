@@ -13,8 +13,8 @@ from node.delivery.record_state import CRASHED, Loss
 from node.delivery.subscription import Settled
 from node.partition.actor import Partition
 from node.partition.describe import PartitionStats, leader_stats
-from node.partition.fetch import Fetch, Fetched, Locate, Located
 from node.partition.mailbox import ConsumersGone, Submit
+from node.partition.reading.fetch import Fetch, Fetched, Locate, Located
 from node.rpc.base import (
     LocalReplicas,
     MailboxRpc,
@@ -25,7 +25,7 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
-from node.state.handlers import queues
+from node.state.commands import queues
 from plait.wire.errors import StorageDamaged, Unavailable
 from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response

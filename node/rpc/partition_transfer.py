@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 from typing import Any, Self, TypeVar
 
 from node.partition.actor import Partition
-from node.partition.exporter import ExportedPage
+from node.partition.backup.exporter import ExportedPage
 from node.rpc.base import (
     PartitionRpc,
     rpc,

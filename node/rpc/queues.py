@@ -1,4 +1,4 @@
-"""The RPC that counts a queue's messages and consumers."""
+"""RPCs that read a queue's counts and its deduplication table."""
 
 from __future__ import annotations
 
@@ -41,3 +41,17 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
         consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
         delayed = min(ready, window.counts[DELAYED])
         return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, delayed, state.outbox.records)
+
+
+Originals = dict[str, tuple[int, str]]
+"""By deduplication id, the (offset, message id) of the first record that had it."""
+
+
+@rpc(195, HEADER, since=6, read_only=True)
+class FindOriginalsRpc(PartitionRead[Originals]):
+    """Find the records that hold deduplication ids. Forgotten ids are left out."""
+
+    dedup_ids: list[str]
+
+    def read(self, partition: Partition) -> Originals:
+        return {each: found for each in self.dedup_ids if (found := partition.state.dedup.original(each))}

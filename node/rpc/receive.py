@@ -9,8 +9,8 @@ from node.delivery.history import ACKED, DISCARDED, REQUEUED
 from node.delivery.record_state import REJECTED
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
+from node.partition.consuming.pull_receive import CancelReceive, LeaseTimes, Receive, ReceiveResult
 from node.partition.mailbox import Submit
-from node.partition.receive import CancelReceive, LeaseTimes, Receive, ReceiveResult
 from node.records.entries import Command
 from node.rpc.base import (
     LocalReplicas,

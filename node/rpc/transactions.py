@@ -20,7 +20,7 @@ from node.rpc.base import (
 )
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
 from node.rpc.partition import IdempotentCommandRpc
-from node.state.handlers import transactions
+from node.state.commands import transactions
 from replication.runtime.promise import Promise
 
 

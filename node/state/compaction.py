@@ -1,7 +1,7 @@
 """Replicated state of log compaction: the offset gaps left by superseded records.
 
-The leader finds superseded records (node/partition/log_cleaner.py) and proposes them as gaps. Readers on every
-replica skip the gaps, whether or not that replica has rewritten its segments yet.
+The leader finds superseded records (node/partition/retention/compaction.py) and proposes them as gaps. Readers on
+every replica skip the gaps, whether or not that replica has rewritten its segments yet.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The replicated progress of an import into an empty partition (node/partition/importer.py)."""
+"""The replicated progress of an import into an empty partition (node/partition/backup/importer.py)."""
 
 from __future__ import annotations
 

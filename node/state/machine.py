@@ -1,7 +1,7 @@
 """A partition's replicated state machine.
 
 Batch entries advance the next offset and update the producer, deduplication and time indexes. Command entries go
-to the handlers in node/state/handlers/. Replicas that apply the same entries have equal states. Leader-only state,
+to the handlers in node/state/commands/. Replicas that apply the same entries have equal states. Leader-only state,
 such as waiting clients and uncommitted proposals, lives in node/partition/.
 """
 
@@ -34,18 +34,18 @@ from node.records.entries import (
     read_envelope,
     read_stamp,
 )
-from node.records.stream_ids import Stamp
+from node.records.redis.stream_ids import Stamp
+from node.state.commands.table import apply_command
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
 from node.state.dedup import DedupTable
 from node.state.forward_dedup import ForwardDedupTable
-from node.state.handlers.table import apply_command
 from node.state.import_progress import ImportProgress
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
+from node.state.redis.stream import StreamMarks, StreamState
+from node.state.redis.stream_groups import StreamGroups
 from node.state.redrive import Redrive
-from node.state.stream import StreamMarks, StreamState
-from node.state.stream_groups import StreamGroups
 from node.state.subscriptions import NO_FILTER, TopicSubscription, restored_subscriptions
 from node.state.subscriptions import QUEUE_SUBSCRIPTION as QUEUE_SUBSCRIPTION
 from node.state.time_index import TimeIndex

@@ -1,7 +1,7 @@
 """Replicated state that a topic's shared subscription needs in addition to its leases and acks.
 
 The catalogue decides which subscriptions exist (cluster/catalogue/subscriptions.py), and each partition's leader
-follows it (node/partition/subscription_sync.py).
+follows it (node/partition/consuming/subscription_sync.py).
 """
 
 from __future__ import annotations

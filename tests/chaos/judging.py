@@ -16,9 +16,9 @@ import structlog
 import trio
 
 import plait
-from node.groups.command_replica import CommandReplica
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
+from node.raft_groups.command_replica import CommandReplica
 from plait.client.client import Client
 from plait.config.settings import parse_address
 from plait.wire.errors import PlaitError

@@ -12,7 +12,7 @@ from cluster.model.commands import decode_command, encode_command, feature_of
 from cluster.transactions.commands import decode_transaction_command, encode_transaction_command
 from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
-from node.state.handlers.table import declaration_of
+from node.state.commands.table import declaration_of
 from plait.wire.errors import BadRequest
 from plait.wire.native.parser import parse_request
 

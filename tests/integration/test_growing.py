@@ -9,10 +9,11 @@ import pytest
 import trio
 
 from cluster.catalogue.machine import METADATA_GROUP
-from node.groups.registry import INITIAL_REPLICA
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
-from node.partition.publish import Publish, Published
+from node.partition.mailbox import Published
+from node.partition.publish import Publish
+from node.raft_groups.registry import INITIAL_REPLICA
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, PlaitError
 from replication.runtime.promise import Promise

@@ -11,7 +11,7 @@ from cluster.admission import limit_log
 from cluster.catalogue import topics
 from node.broker import ANONYMOUS, BrokerSession
 from node.delivery import inflight_window
-from node.partition import stream_group_reads
+from node.partition.redis import stream_group_reads
 from tests.integration.clusters import running_cluster
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_stuck import reports

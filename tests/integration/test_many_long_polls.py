@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from node.broker import ReceiveOptions
-from node.partition.receive import Receive
+from node.partition.consuming.pull_receive import Receive
 from tests.integration.virtual_time import in_virtual_time
 
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from node.partition import publish as publishing
-from node.partition.movers import Movers
+from node.partition.dead_letters.movers import Movers
 from node.partition.publish import Publish
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.delivery_options import OptionRun

@@ -86,7 +86,7 @@ async def test_size_retention_keeps_enough_and_sets_no_needless_timer(tmp_path: 
 
 
 async def test_abandoned_fetches_free_their_slots(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.partition.fetch.WAITING_FETCHES", 3)
+    monkeypatch.setattr("node.partition.reading.fetch.WAITING_FETCHES", 3)
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {}).wait()

@@ -17,7 +17,7 @@ from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
 PARTITIONS = 6
 # A busy machine can overrun the default timeout of a controlled shutdown, which leaves leaderships behind.
 PLAIT_WITH_LONG_HANDOVER = """
-from node.groups import controlled_shutdown
+from node.raft_groups import controlled_shutdown
 from plait.cli.main import main
 
 controlled_shutdown.HANDOVER_MS *= 100

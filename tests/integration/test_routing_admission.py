@@ -10,7 +10,7 @@ import trio
 
 from cluster.admission.fair_queue import WAITING_PUBLISHES_PER_PRODUCER_MAX
 from cluster.admission.wait_budget import LONG_WAITS_DIVISOR, PEER_WAITING_PUBLISHES_MAX
-from node.partition.publish import Published
+from node.partition.mailbox import Published
 from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.errors import Closed, Overloaded
 from replication.peers.settings import PeerSettings

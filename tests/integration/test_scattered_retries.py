@@ -5,7 +5,7 @@ import trio
 
 import plait
 from node.delivery import inflight_window
-from node.partition import filter_scan
+from node.partition.consuming import filter_scan
 from tests.integration.clusters import WAIT_S, running_cluster
 from tests.integration.test_stuck import reports
 

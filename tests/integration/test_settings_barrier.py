@@ -10,10 +10,10 @@ import pytest
 import trio
 
 from node.broker import Broker
-from node.groups.preferred_leader import LeaderBalancer
-from node.groups.registry import GroupRegistry
 from node.partition.actor import Partition
-from node.partition.queue_lifecycle import RECONNECT_GRACE_MS
+from node.partition.consuming.queue_lifecycle import RECONNECT_GRACE_MS
+from node.raft_groups.preferred_leader import LeaderBalancer
+from node.raft_groups.registry import GroupRegistry
 from node.records.entries import Command
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.machine import PartitionState

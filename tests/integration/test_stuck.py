@@ -7,10 +7,10 @@ import trio
 
 import plait
 from node.partition.delivery_report import report_redis_groups
-from node.partition.stream_group_reads import GroupRead
+from node.partition.redis.stream_group_reads import GroupRead
 from node.records.entries import KIND_COMMANDS
-from node.records.stream_ids import Trim
-from node.rpc.streams import TrimStreamRpc
+from node.records.redis.stream_ids import Trim
+from node.rpc.redis.streams import TrimStreamRpc
 from replication.machine.interface import Proposal
 from tests.integration.clusters import WAIT_S, running_cluster, until
 from tests.integration.disk_pressure import FAST_SPACE_CHECKS, LOW, PLENTY, Machines

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.broker.access.guard import GuardedService
 from node.broker.backup.entries import Definitions, Page
-from node.partition.exporter import ExportedPage
+from node.partition.backup.exporter import ExportedPage
 from replication.runtime.promise import Promise
 
 

@@ -13,12 +13,12 @@ from node.broker.facade import Broker
 from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
-from node.partition.browse import PendingQuery, TraceQuery
-from node.partition.browse_cursor import PeekQuery
-from node.partition.fetch import Fetched, Located
-from node.partition.publish import Published
+from node.partition.browse.browser import PendingQuery, TraceQuery
+from node.partition.browse.cursor import PeekQuery
+from node.partition.mailbox import Published
+from node.partition.reading.fetch import Fetched, Located
 from node.routing.publish_forwarder import FlowControl
-from node.rpc.dedup import Originals
+from node.rpc.queues import Originals
 from plait.wire.errors import PlaitError
 from plait.wire.native.pinning import parse_pinned
 from replication.runtime.environment import Buffer

@@ -18,7 +18,7 @@ from node.broker.exchanges.dead_letter_router import exchange_leads_to
 from node.broker.namespace import EXCHANGE_NAMESPACE
 from node.broker.results import RedriveProgress, SubscriptionInfo, TopicInfo
 from node.coordinator.seek_watchers import Position
-from node.partition.fetch import Fetched
+from node.partition.reading.fetch import Fetched
 from node.state.redrive import RedriveSpec
 from plait.wire.filters import Filter
 from plait.wire.names import ESCAPE

@@ -14,7 +14,7 @@ from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
 from node.rpc.queues import QueueCountsRpc
-from node.state.handlers import usage
+from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, Unavailable
 
 DELETION_WAIT_MS = 10_000

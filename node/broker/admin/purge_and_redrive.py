@@ -12,7 +12,7 @@ from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, check_features
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
-from node.state.handlers import queues, redrive
+from node.state.commands import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError

@@ -29,10 +29,10 @@ from node.partition.describe import (
 )
 from node.partition.discard_log import check_dead_letter, missing_dead_letter, warn_dead_letter_sources
 from node.routing.partitioner import Partitioner
-from node.rpc.groups import FetchOffsetsRpc
+from node.rpc.consumer_groups import FetchOffsetsRpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
-from node.rpc.stream_groups import GroupBacklogsRpc
-from node.state.handlers import usage
+from node.rpc.redis.stream_groups import GroupBacklogsRpc
+from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 

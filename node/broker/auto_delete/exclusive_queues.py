@@ -16,7 +16,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
 from cluster.model.topic_settings import Settings, pinned_node
-from node.partition.orphaned_leases import SILENT_MS
+from node.partition.consuming.orphaned_leases import SILENT_MS
 from replication.runtime.actor import Actor, Host
 from replication.runtime.promise import Promise, resolved
 

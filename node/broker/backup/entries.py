@@ -17,16 +17,16 @@ from cluster.model.backup_entries import (
     encode_entry,
 )
 from cluster.model.features import FEATURES, LEVEL_6, check_features
-from cluster.model.key_commands import ChangeKeys
 from cluster.model.names import check_subscription_name
+from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.redis.keys import KeyService
 from node.broker.redis.strings import StringService, set_operation
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.coordinator.group_offsets import GroupOffset
+from node.coordinator.kafka.group_offsets import GroupOffset
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.backup import ListOffsetsRpc
-from node.rpc.groups import CommitOffsetsRpc
-from node.rpc.kafka_groups import CommitGroupOffsetsRpc
+from node.rpc.consumer_groups import CommitOffsetsRpc
+from node.rpc.kafka.consumer_groups import CommitGroupOffsetsRpc
 from plait.wire.errors import LimitReached, Unavailable
 from replication.runtime.promise import Promise
 

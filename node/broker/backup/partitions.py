@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from cluster.model.features import FEATURES, LEVEL_6, check_features
 from node.broker.service import BrokerService, spawned
-from node.partition.exporter import ExportedPage
+from node.partition.backup.exporter import ExportedPage
 from node.rpc.base import Rpc
 from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc
 from plait.wire.errors import PlaitError

@@ -20,7 +20,7 @@ from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.routing.consumer_proxy import ConsumerProxy
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
-from node.state.handlers import leases
+from node.state.commands import leases
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
 from plait.wire.headers.dead_letters import shorten_error
 from replication.runtime.promise import Promise, all_of, rejected

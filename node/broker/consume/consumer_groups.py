@@ -16,7 +16,7 @@ from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
-from node.rpc.groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
+from node.rpc.consumer_groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
 from replication.runtime.promise import Promise, rejected
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from node.partition.fetch import Fetched
+from node.partition.reading.fetch import Fetched
 from node.records.filtering import ScanPacer, filter_batch, matcher_of
 from plait.wire.batch import read_header
 from plait.wire.filters import Filter

@@ -9,7 +9,7 @@ from node.broker.resolver import TopicMissing
 from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_of
-from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc
+from node.rpc.consumer_groups import CommitOffsetsRpc, FetchOffsetsRpc
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.promise import Promise, rejected
 

@@ -8,9 +8,9 @@ from msgspec import convert
 
 from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.broker.service import BrokerService
-from node.partition.browse import PendingQuery, TraceQuery
-from node.partition.browse_cursor import PeekQuery
-from node.partition.fetch import Fetched, Located
+from node.partition.browse.browser import PendingQuery, TraceQuery
+from node.partition.browse.cursor import PeekQuery
+from node.partition.reading.fetch import Fetched, Located
 from node.rpc.base import Rpc
 from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
 from node.rpc.partition import FetchRpc, FindOffsetRpc

@@ -22,7 +22,7 @@ from node.broker.service import BrokerContext, BrokerService
 from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
-from node.partition.receive import LeaseTimes, ReceiveResult, single_active_error
+from node.partition.consuming.pull_receive import LeaseTimes, ReceiveResult, single_active_error
 from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import SettleLeasesRpc

@@ -42,8 +42,8 @@ from node.coordinator.offsets import ANY_SEEK, NO_SEEK_BASE, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.coordinator.seek_watchers import Position
 from node.partition.discard_log import check_dead_letter
-from node.partition.fetch import Fetched
-from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
+from node.partition.reading.fetch import Fetched
+from node.rpc.consumer_groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
 from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
 from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
 from plait.wire.filters import Filter

@@ -5,17 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TypeVar
 
-from cluster.consumer_groups.classic_commands import Assignment, MemberProfile
+from cluster.consumer_groups.kafka.classic_commands import Assignment, MemberProfile
 from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.service import BrokerService, spawned
-from node.coordinator.classic_coordinator import Caller, Joined, Synced
-from node.coordinator.group_reports import GroupReport
+from node.coordinator.kafka.classic_coordinator import Caller, Joined, Synced
+from node.coordinator.kafka.group_reports import GroupReport
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
-from node.rpc.classic_groups import (
+from node.rpc.kafka.classic_groups import (
     ClassicHeartbeatRpc,
     DeleteGroupRpc,
     IssueMemberIdRpc,

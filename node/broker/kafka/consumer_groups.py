@@ -8,16 +8,16 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from cluster.consumer_groups.assignor import ASSIGNORS
-from cluster.consumer_groups.heartbeats import JOIN_EPOCH, SUSPEND_EPOCH, Heartbeat, MemberStatus
+from cluster.consumer_groups.kafka.consumer_protocol import JOIN_EPOCH, SUSPEND_EPOCH, Heartbeat, MemberStatus
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.consume.consumer_groups import MEMBER_CHARACTERS_MAX, MEMBER_CLIENT_CHARACTERS_MAX
 from node.broker.service import BrokerService, spawned
-from node.coordinator.group_offsets import NO_OFFSET, DeleteGroupOffsets, FetchedOffsets, GroupOffset
+from node.coordinator.kafka.group_offsets import NO_OFFSET, DeleteGroupOffsets, FetchedOffsets, GroupOffset
 from node.coordinator.offsets import COMMIT_METADATA_BYTES_MAX, COMMIT_POSITIONS_MAX, METADATA_BYTES_MAX
 from node.coordinator.registry import coordinator_of
 from node.rpc.base import Rpc
-from node.rpc.kafka_groups import (
+from node.rpc.kafka.consumer_groups import (
     CommitGroupOffsetsRpc,
     ConsumerHeartbeatRpc,
     DeleteGroupOffsetsRpc,

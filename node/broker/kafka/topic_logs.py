@@ -16,8 +16,8 @@ from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import TopicSettings
 from node.broker.service import BrokerService
 from node.partition.actor import Partition
-from node.partition.fetch import Fetch, Fetched, Located
-from node.rpc.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
+from node.partition.reading.fetch import Fetch, Fetched, Located
+from node.rpc.kafka.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
 from plait.wire.errors import PlaitError, SettingInvalid
 from replication.runtime.promise import Promise
 

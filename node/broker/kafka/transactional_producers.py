@@ -27,7 +27,7 @@ from cluster.transactions.table import STATES, ProducerEpoch, Transaction
 from node.broker.service import BrokerContext, BrokerService
 from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.group_offsets import GroupOffset, encode_commits
+from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc, no_replica_error
 from node.rpc.transactions import OpenOffsetsRpc

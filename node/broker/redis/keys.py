@@ -15,12 +15,12 @@ from typing import Any, TypeVar
 
 import trio
 
-from cluster.catalogue.keys import KeyOutcome, check_value
 from cluster.catalogue.machine import Result
+from cluster.catalogue.redis_keys import KeyOutcome, check_value
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import CreateTopic, DeleteTopic
-from cluster.model.key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
 from cluster.model.names import check_topic_name
+from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
 from node.broker.admin.topics import TopicAdmin
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned

@@ -7,13 +7,13 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from node.broker.redis.streams import Streams
-from node.partition.stream_group_reads import GroupRead, Wakeup, limit_error
-from node.records.stream_ids import StreamEntry
-from node.rpc import stream_groups as rpc
+from node.partition.redis.stream_group_reads import GroupRead, Wakeup, limit_error
+from node.records.redis.stream_ids import StreamEntry
 from node.rpc.base import Rpc
+from node.rpc.redis import stream_groups as rpc
+from node.state.commands.redis.stream_groups import DELIVERIES_MAX, Operation, Status
 from node.state.forward_dedup import ForwardId
-from node.state.handlers.stream_groups import DELIVERIES_MAX, Operation, Status
-from node.state.stream_groups import COMMAND_ENTRIES_MAX, NAME_BYTES_MAX
+from node.state.redis.stream_groups import COMMAND_ENTRIES_MAX, NAME_BYTES_MAX
 from plait.wire.errors import BadRequest, NameInvalid, OutcomeUnknown
 from replication.runtime.promise import Promise
 
@@ -142,7 +142,7 @@ class StreamGroupService:
 class StreamGroupHandle:
     """The operations on one group, which need not exist. They raise GroupMissing or PlaitError.
 
-    node/state/handlers/stream_groups.py documents their effects.
+    node/state/commands/redis/stream_groups.py documents their effects.
     """
 
     def __init__(

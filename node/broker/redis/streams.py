@@ -9,20 +9,20 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import record_limit_bytes
 from node.broker.service import BrokerContext, BrokerService
-from node.partition.stream_reader import StreamInfo as StreamInfo
-from node.records.stream_ids import EXHAUSTED as EXHAUSTED
-from node.records.stream_ids import ID_MAX as ID_MAX
-from node.records.stream_ids import NOT_ABOVE_TOP as NOT_ABOVE_TOP
-from node.records.stream_ids import SEQUENCE_BITS as SEQUENCE_BITS
-from node.records.stream_ids import SEQUENCE_MAX as SEQUENCE_MAX
-from node.records.stream_ids import Append as Append
-from node.records.stream_ids import StreamEntry as StreamEntry
-from node.records.stream_ids import Trim as Trim
+from node.partition.redis.stream_reader import StreamInfo as StreamInfo
+from node.records.redis.stream_ids import EXHAUSTED as EXHAUSTED
+from node.records.redis.stream_ids import ID_MAX as ID_MAX
+from node.records.redis.stream_ids import NOT_ABOVE_TOP as NOT_ABOVE_TOP
+from node.records.redis.stream_ids import SEQUENCE_BITS as SEQUENCE_BITS
+from node.records.redis.stream_ids import SEQUENCE_MAX as SEQUENCE_MAX
+from node.records.redis.stream_ids import Append as Append
+from node.records.redis.stream_ids import StreamEntry as StreamEntry
+from node.records.redis.stream_ids import Trim as Trim
 from node.routing.publish_forwarder import PublishForwarder
-from node.routing.stream_appender import StreamAppenders
+from node.routing.redis.stream_appender import StreamAppenders
 from node.rpc.base import Rpc
-from node.rpc.streams import Page as Page
-from node.rpc.streams import SetStreamIdRpc, TrimStreamRpc
+from node.rpc.redis.streams import Page as Page
+from node.rpc.redis.streams import SetStreamIdRpc, TrimStreamRpc
 from plait.wire.batch.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
 from replication.runtime.promise import Promise, rejected

@@ -13,25 +13,25 @@ from itertools import accumulate, count
 
 import trio
 
-from cluster.catalogue.keys import STRINGS_TOPIC, VALUE_BYTES_MAX
 from cluster.catalogue.machine import Result
+from cluster.catalogue.redis_keys import STRINGS_TOPIC, VALUE_BYTES_MAX
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import CreateTopic
 from cluster.model.features import LEVEL_7, check_features
-from cluster.model.key_commands import ChangeKeys, MoveStrings
+from cluster.model.redis_key_commands import ChangeKeys, MoveStrings
 from node.broker.redis.keys import KeyService
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.publish import PUBLISH_WAIT_MS
+from node.redis_strings.index import bucket_of, database_of
+from node.redis_strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
+from node.redis_strings.operations import NAMES_MAX as NAMES_MAX
+from node.redis_strings.operations import REPLY_BYTES_MAX as REPLY_BYTES_MAX
+from node.redis_strings.operations import Operation as Operation
+from node.redis_strings.operations import Outcome as Outcome
+from node.redis_strings.operations import Value as Value
+from node.redis_strings.operations import first_page as first_page
 from node.routing.publish_forwarder import retry_delay_ns
-from node.rpc.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
-from node.strings.index import bucket_of, database_of
-from node.strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
-from node.strings.operations import NAMES_MAX as NAMES_MAX
-from node.strings.operations import REPLY_BYTES_MAX as REPLY_BYTES_MAX
-from node.strings.operations import Operation as Operation
-from node.strings.operations import Outcome as Outcome
-from node.strings.operations import Value as Value
-from node.strings.operations import first_page as first_page
+from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
 from plait.wire.errors import BadRequest, NameInvalid, Overloaded, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice

@@ -7,7 +7,7 @@ import pytest
 from cluster.auth.principal import Principal
 from node.broker import BrokerSession, ProducerEpoch, TransactionKey
 from node.broker.kafka.transactional_producers import Committer
-from node.coordinator.group_offsets import GroupOffset
+from node.coordinator.kafka.group_offsets import GroupOffset
 from plait import PermissionDenied
 from tests.integration.virtual_logins import secured
 

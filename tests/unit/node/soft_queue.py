@@ -18,11 +18,11 @@ from node.delivery.record_state import LEASED
 from node.delivery.subscription import Settled
 from node.dispatch import soft_leases as soft_module
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Delivered, LeasedRun
-from node.groups.leader_hints import LeaderHints
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Alarm, Attach, ConsumersGone, Detach, Submit
 from node.partition.publish import Publish
+from node.raft_groups.leader_hints import LeaderHints
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header

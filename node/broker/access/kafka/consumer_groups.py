@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from cluster.consumer_groups.heartbeats import Heartbeat, MemberStatus
+from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, MemberStatus
 from node.broker.access.guard import Guard, GuardedService
 from node.broker.facade import Broker
-from node.coordinator.group_offsets import FetchedOffsets, GroupOffset
-from node.rpc.kafka_groups import GroupDescription
+from node.coordinator.kafka.group_offsets import FetchedOffsets, GroupOffset
+from node.rpc.kafka.consumer_groups import GroupDescription
 from plait.wire.errors import BadRequest, NotFound, PermissionDenied
 from replication.runtime.promise import Promise
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from node.broker.access.guard import GuardedService
 from node.broker.kafka.topic_logs import FetchOptions, PartitionFetch
-from node.partition.fetch import Located
+from node.partition.reading.fetch import Located
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 

@@ -13,7 +13,7 @@ from cluster.transactions.table import ProducerEpoch
 from node.broker.access.guard import GuardedService
 from node.broker.kafka.transactional_producers import Committer, PartitionProducer, ProducerStatus
 from node.broker.transactions import TransactionKey
-from node.coordinator.group_offsets import GroupOffset
+from node.coordinator.kafka.group_offsets import GroupOffset
 
 
 class SessionProducers(GuardedService):

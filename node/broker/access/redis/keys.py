@@ -9,12 +9,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from cluster.catalogue.keys import KeyOutcome
-from cluster.model.key_commands import ChangeKeys
+from cluster.catalogue.redis_keys import KeyOutcome
+from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS, Right
 from node.broker.redis.keys import KeyState
-from node.strings.operations import Operation, Outcomes
+from node.redis_strings.operations import Operation, Outcomes
 from replication.runtime.promise import Promise, spawn
 
 

@@ -1,4 +1,4 @@
-"""A session's access to topics as Redis streams. node/rpc/streams.py documents the operations."""
+"""A session's access to topics as Redis streams. node/rpc/redis/streams.py documents the operations."""
 
 from __future__ import annotations
 
@@ -7,15 +7,22 @@ from collections.abc import Sequence
 from node.broker.access.guard import GuardedService
 from node.broker.redis.stream_groups import GroupsInfo, StreamGroupHandle
 from node.broker.redis.streams import Append, Page, StreamInfo, Trim, may_exhaust_ids
-from node.rpc.stream_idempotence import ConfigureIdempotenceRpc, DescribeIdempotenceRpc
-from node.rpc.stream_references import DeleteReferencedRpc
-from node.rpc.streams import DeleteEntriesRpc, DescribeStreamRpc, ReadStreamRpc, SetStreamIdRpc, TrimStreamRpc
-from node.state.handlers.stream_references import STEP_ENTRIES
-from node.state.handlers.stream_references import Outcome as Outcome
-from node.state.handlers.stream_references import References as References
-from node.state.stream_idempotence import DURATION_S_MAX as DURATION_S_MAX
-from node.state.stream_idempotence import SIZE_MAX as SIZE_MAX
-from node.state.stream_idempotence import IdempotenceInfo
+from node.rpc.redis.streams import (
+    ConfigureIdempotenceRpc,
+    DeleteEntriesRpc,
+    DeleteReferencedRpc,
+    DescribeIdempotenceRpc,
+    DescribeStreamRpc,
+    ReadStreamRpc,
+    SetStreamIdRpc,
+    TrimStreamRpc,
+)
+from node.state.commands.redis.stream_references import STEP_ENTRIES
+from node.state.commands.redis.stream_references import Outcome as Outcome
+from node.state.commands.redis.stream_references import References as References
+from node.state.redis.stream_idempotence import DURATION_S_MAX as DURATION_S_MAX
+from node.state.redis.stream_idempotence import SIZE_MAX as SIZE_MAX
+from node.state.redis.stream_idempotence import IdempotenceInfo
 from replication.runtime.promise import Promise
 
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from gateways.native.server import NativeGateway
-from node.groups.command_replica import CommandReplica
 from node.metadata.controller import ControllerSettings
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
+from node.raft_groups.command_replica import CommandReplica
 from plait.wire.errors import AlreadyExists, PlaitError, StorageDamaged
 from replication.machine.interface import Role
 from replication.raft.core import RaftCore

@@ -14,12 +14,12 @@ import trio
 import node.delivery.overflow
 import node.delivery.purge
 import node.dispatch.dispatcher
-import node.groups.registry
 import node.node
 import node.partition.actor
-import node.partition.fetch
-import node.partition.log_cleaner
-import node.partition.retention
+import node.partition.reading.fetch
+import node.partition.retention.compaction
+import node.partition.retention.topic_retention
+import node.raft_groups.registry
 import node.routing.rpc_client
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.overflow import dead_letter_oldest, drop_oldest, evict
@@ -29,15 +29,15 @@ from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.lease_selector import LeaseSelector
-from node.groups.command_replica import CommandReplica
-from node.groups.registry import GroupRegistry, Machine
 from node.partition.actor import Partition
+from node.raft_groups.command_replica import CommandReplica
+from node.raft_groups.registry import GroupRegistry, Machine
 from node.records.cache import RecordCache
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands, read_envelope
 from node.records.rewrite import shrink_entry
+from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.compaction import unpack_ranges
 from node.state.forward_dedup import NO_FORWARD_ID
-from node.state.handlers.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, subtract
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import PlaitError
@@ -427,21 +427,21 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         (node.node, "GroupRegistry"): WatchedGroupRegistry,
         (node.partition.actor, "Dispatcher"): WatchedDispatcher,
         (node.dispatch.dispatcher, "LeaseSelector"): WatchedLeaseSelector,
-        (node.groups.registry, "SnapshotTransfers"): partial(
+        (node.raft_groups.registry, "SnapshotTransfers"): partial(
             SnapshotTransfers, settings=settings_of(shape).transfers
         ),
         (node.routing.rpc_client, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
-        (node.partition.retention, "RELEASE_INTERVAL_MS"): RELEASE_MS,
+        (node.partition.retention.topic_retention, "RELEASE_INTERVAL_MS"): RELEASE_MS,
         (node.node, "COORDINATORS"): coordinators,
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
         (node.delivery.overflow, dead_letter_oldest.__name__): partial(_watched_overflow, dead=True),
         (node.delivery.overflow, evict.__name__): _watched_evict,
-        (node.partition.retention, shrink_entry.__name__): _watched_shrink_entry,
-        (node.partition.log_cleaner, "KEYS_MAX"): 8,
-        (node.partition.log_cleaner, "CHUNK_BYTES"): 2_000,
-        (node.partition.log_cleaner, "PASS_INTERVAL_MS"): 200,
-        (node.partition.fetch, "STRIP_BYTES"): 2_000,
+        (node.partition.retention.topic_retention, shrink_entry.__name__): _watched_shrink_entry,
+        (node.partition.retention.compaction, "KEYS_MAX"): 8,
+        (node.partition.retention.compaction, "CHUNK_BYTES"): 2_000,
+        (node.partition.retention.compaction, "PASS_INTERVAL_MS"): 200,
+        (node.partition.reading.fetch, "STRIP_BYTES"): 2_000,
     }
     before = {place: getattr(*place) for place in stand_ins}
     try:

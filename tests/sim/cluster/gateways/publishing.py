@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from node.broker.exchanges.publisher import is_queue_full
-from node.partition.publish import Published
+from node.partition.mailbox import Published
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import Closed, PlaitError
 from plait.wire.queue_arguments import parse_declaration

@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from cluster.catalogue.keys import STRINGS_TOPIC
-from cluster.model.key_commands import ChangeKeys
+from cluster.catalogue.redis_keys import STRINGS_TOPIC
+from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.facade import Broker
-from node.strings.operations import Operation, Outcome, Value
-from node.strings.state import offsets_of
+from node.redis_strings.operations import Operation, Outcome, Value
+from node.redis_strings.state import offsets_of
 from node.structures.ranges import normalize
 from plait.wire.errors import PlaitError
 from tests.sim.cluster.gateways.workload import Client, Workload, surely, until

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.partition.log_cleaner import LogCleaner, OffsetMap
+from node.partition.retention.compaction import LogCleaner, OffsetMap
 from node.state.compaction import CompactionState
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 

@@ -7,7 +7,7 @@ from node.delivery.attributes import AttributeIndex
 from node.delivery.inflight_window import InflightWindow
 from node.delivery.overflow import dead_letter_oldest
 from node.delivery.subscription import SharedSubscription
-from node.partition.browse_cursor import by_offset
+from node.partition.browse.cursor import by_offset
 from node.records.delivery_options import resolve_attributes
 from node.state.dead_letter_outbox import Outbox, kept_headers
 from node.state.dedup import DedupTable

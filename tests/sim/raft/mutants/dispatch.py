@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.delivery.inflight_window import InflightWindow
 from node.dispatch.dispatcher import Dispatcher, _ConsumerPool
-from node.partition.delivery_policy import DeliveryPolicy
+from node.partition.consuming.delivery_policy import DeliveryPolicy
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (

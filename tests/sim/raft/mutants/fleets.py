@@ -6,8 +6,8 @@ from cluster.catalogue.machine import Catalogue
 from cluster.placement import placer, rebalance
 from cluster.placement.assignment import Assignment
 from cluster.placement.rebalance import ClusterLoad
-from node.groups.reassignment import Reassigner
 from node.metadata.controller import Controller
+from node.raft_groups.reassignment import Reassigner
 from node.replicas import Replicas
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 

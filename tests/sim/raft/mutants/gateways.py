@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from node.coordinator import group_offsets
+from node.coordinator.kafka import group_offsets
 from node.delivery import visibility
 from node.partition.publish import PublishHandler
 from node.routing.accumulator import Accumulator
 from node.state.machine import PartitionState
-from node.state.stream_groups import StreamGroups
+from node.state.redis.stream_groups import StreamGroups
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from node.delivery import claim
+from node.state.commands.redrive import redriven
 from node.state.dead_letter_outbox import Outbox
-from node.state.handlers.redrive import redriven
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (

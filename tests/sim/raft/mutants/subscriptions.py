@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.consumer_groups.membership import GroupMembership
 from node.coordinator.offsets import OffsetStore
-from node.partition.filter_scan import FilterScanner
+from node.partition.consuming.filter_scan import FilterScanner
 from node.records import filtering
 from node.state.subscriptions import TopicSubscription
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit

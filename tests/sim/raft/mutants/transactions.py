@@ -5,7 +5,7 @@ from __future__ import annotations
 from cluster.transactions import table
 from cluster.transactions.table import TransactionTable
 from node.coordinator.transaction_coordinator import TransactionCoordinator
-from node.partition.fetch import FetchHandler
+from node.partition.reading.fetch import FetchHandler
 from node.state.transactions import Transactions
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 from tests.unit.node.coordinator import test_transaction_coordinator

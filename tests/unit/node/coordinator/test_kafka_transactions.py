@@ -12,7 +12,7 @@ from cluster.transactions.fences import Fences
 from cluster.transactions.serials import serial_of
 from cluster.transactions.table import EPOCH_MAX, IDLE, ONGOING, ProducerEpoch, Transaction, TransactionTable
 from node.coordinator.group_coordinator import CoordinatorState
-from node.coordinator.group_offsets import GroupOffset, encode_commits
+from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, assigned, read_header

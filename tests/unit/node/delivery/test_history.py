@@ -12,7 +12,7 @@ from node.delivery.attributes import RecordAttributes
 from node.delivery.history import HISTORY_MS
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED
 from node.delivery.redrive_locks import lock_for_redrive, unlock_from_redrive
-from node.partition.trace import trace_record
+from node.partition.browse.trace import trace_record
 from node.records.entries import Command
 from node.state.machine import PartitionState
 from tests.unit.node.delivery.attributes_model import DONE

@@ -19,7 +19,7 @@ from node.dispatch.command_chunks import (
     pack_entries,
 )
 from node.records.entries import Command, decode_commands, encode_commands
-from node.state.handlers.declaration import ENTRY_RANGES_MAX
+from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import normalize
 from node.structures.run_map import BLOCK_BOUNDARIES_MAX

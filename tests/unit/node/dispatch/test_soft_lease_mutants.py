@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 
 from node.delivery.inflight_window import InflightWindow
 from node.dispatch.soft_leases import SoftLeases
-from node.partition.delivery_policy import DeliveryPolicy
+from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.partition.leader import PartitionLeader
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught

@@ -16,7 +16,7 @@ from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch import soft_leases as soft_module
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, DispatchOptions
-from node.partition.browse_cursor import StateSpan, by_delivery
+from node.partition.browse.cursor import StateSpan, by_delivery
 from node.partition.mailbox import Attach
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION

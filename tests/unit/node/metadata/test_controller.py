@@ -25,7 +25,7 @@ from cluster.model.commands import (
     RegisterNode,
 )
 from cluster.model.kafka_configs import CREATED
-from cluster.model.key_commands import MoveStrings
+from cluster.model.redis_key_commands import MoveStrings
 from cluster.placement.assignment import Assignment
 from node.metadata.controller import Controller, ControllerSettings
 from replication.runtime.actor import Host

@@ -21,8 +21,8 @@ from cluster.model.commands import (
     encode_command,
 )
 from cluster.model.features import FEATURES, LEVEL_5
-from node.groups.command_replica import CommandReplica
 from node.metadata.feature_upgrade import FeatureUpgrader
+from node.raft_groups.command_replica import CommandReplica
 from plait.wire.errors import NotLeader
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange

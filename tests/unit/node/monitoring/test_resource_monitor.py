@@ -11,7 +11,6 @@ from trio.testing import MockClock
 
 from cluster.admission.limits import NodePressure
 from cluster.catalogue.cluster_settings import ClusterSettings
-from node.groups.leadership_log import LeadershipLog
 from node.monitoring.resource_monitor import (
     REFUSALS_MS,
     SAMPLE_INTERVAL_MS,
@@ -19,6 +18,7 @@ from node.monitoring.resource_monitor import (
     ResourceMonitor,
     space_thresholds,
 )
+from node.raft_groups.leadership_log import LeadershipLog
 from replication.runtime.environment import Environment, Memory
 from replication.storage.store import Store
 from tests.unit.replication.runtime.test_actor import TrioClock

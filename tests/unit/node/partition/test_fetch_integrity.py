@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.partition.fetch import FollowerReadGate, Located
+from node.partition.reading.fetch import FollowerReadGate, Located
 from node.state.machine import PartitionState
 from plait.wire.errors import Unavailable
 from replication.runtime.promise import Promise

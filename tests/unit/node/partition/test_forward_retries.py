@@ -8,7 +8,8 @@ from cluster.admission.limits import NodePressure
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
 from cluster.model.topic_settings import Settings, settings_from
-from node.partition.publish import Publish, Published, PublishHandler
+from node.partition.mailbox import Published
+from node.partition.publish import Publish, PublishHandler
 from node.records.entries import KEEPS_SENDERS, batch_of, encode_batch
 from node.state.forward_dedup import FORWARD_WINDOW, ForwardId
 from node.state.machine import PartitionState

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from cluster.model.topic_settings import settings_from
-from node.partition.publish import Publish, Published
+from node.partition.mailbox import Published
+from node.partition.publish import Publish
 from plait.wire.batch import BatchBuilder, read_header
 from tests.unit.node.partition.test_forward_retries import Leader
 

@@ -13,11 +13,11 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.record_state import REJECTED
-from node.groups.leader_hints import LeaderHints
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
+from node.raft_groups.leader_hints import LeaderHints
 from node.records.entries import Command
-from node.state.handlers import dead_letters
+from node.state.commands import dead_letters
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import Overloaded
 from replication.group.driver import Group

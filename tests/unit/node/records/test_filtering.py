@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from node.broker.consume import filtered_fetch
 from node.broker.consume.filtered_fetch import fetch_filtered
-from node.partition.fetch import Fetched
+from node.partition.reading.fetch import Fetched
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.filtering import SLICE_RECORDS, ScanPacer, filter_batch, matcher_of, unmatched_ranges
 from plait.wire.batch import BatchBuilder, BatchLimits, Record, assigned, iterate, read_header, validate

@@ -17,10 +17,10 @@ from cluster.model.topic_settings import QueueSettings
 from node.broker.publisher import Publisher
 from node.broker.resolver import NameResolver
 from node.broker.service import BrokerContext
-from node.groups.leader_cache import LeaderCache
-from node.groups.registry import GroupRegistry
 from node.metadata.service import Metadata
-from node.partition.publish import Published
+from node.partition.mailbox import Published
+from node.raft_groups.leader_cache import LeaderCache
+from node.raft_groups.registry import GroupRegistry
 from node.records import validation
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.validation import BatchValidator

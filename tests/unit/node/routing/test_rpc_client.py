@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from cluster.model.features import FEATURES
-from node.groups.leader_cache import LeaderCache
+from node.raft_groups.leader_cache import LeaderCache
 from node.records.entries import Command
 from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc

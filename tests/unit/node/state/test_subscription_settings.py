@@ -8,8 +8,8 @@ from cluster.model.subscription_commands import ChangeSubscription
 from cluster.model.subscription_settings import SubscriptionSettings
 from node.delivery.record_state import REJECTED, Rules
 from node.delivery.subscription import SharedSubscription
-from node.state.handlers.subscriptions import configure, dead_lettered
-from node.state.handlers.table import apply_command
+from node.state.commands.subscriptions import configure, dead_lettered
+from node.state.commands.table import apply_command
 from node.state.subscriptions import TopicSubscription
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from node.delivery.record_state import Rules
 from node.dispatch.lease_selector import LeaseSelector
-from node.partition.trace import trace_record
+from node.partition.browse.trace import trace_record
 from node.records.entries import Command
 from node.state.machine import PartitionState
 from tests.unit.node.state.test_transactions import UNTIL_MS, Log

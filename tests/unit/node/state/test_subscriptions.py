@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from cluster.catalogue import topics
 from cluster.model.topic_settings import TopicSettings
 from node.delivery.record_state import Rules
-from node.partition.retention import trim_commands
+from node.partition.retention.topic_retention import trim_commands
 from node.records.entries import Command
 from node.state.compaction import pack_ranges
 from node.state.machine import SNAPSHOT_VERSION, PartitionState

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.model.topic_settings import TopicSettings
 from node.delivery.attributes import RecordAttributes
-from node.partition.trace import trace_record
+from node.partition.browse.trace import trace_record
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.state import transactions
 from node.state.machine import PartitionState

@@ -6,7 +6,7 @@ from typing import Any
 
 from cluster.model.commands import Command, CreateTopic, DeleteTopic, SetLiveness
 from node.broker.auto_delete.exclusive_queues import DELETES_MAX, DRAIN_TIMEOUT_MS, ExclusiveQueues
-from node.groups.leader_hints import LeaderHints
+from node.raft_groups.leader_hints import LeaderHints
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise, rejected

@@ -1,0 +1,189 @@
+"""The catalogue's table of the deadlines of topics, and of strings until they move to their own Raft group.
+
+Strings share their names with topics and queues. Creating a topic or queue replaces a string of the same name.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from math import inf
+from typing import NamedTuple
+
+from msgspec import msgpack
+
+from cluster.catalogue.topics import Topics
+from cluster.model.redis_key_commands import ChangeKeys, conditions_hold, new_deadline, stored_deadline
+from plait.wire.errors import BadRequest, LimitReached, NotFound, OutcomeUnknown, StaleGeneration, WrongKind
+from plait.wire.names import ESCAPE
+from plait.wire.native.requests.backup import STRINGS_TOPIC as STRINGS_TOPIC
+
+VALUE_BYTES_MAX = 256 * 1_024
+STRINGS_BYTES_MAX = 32 * 1_048_576
+"""Maximum size of all strings of a cluster, with their names and ENTRY_BYTES each."""
+OUTCOMES_BYTES_MAX = 4 * 1_048_576
+"""Maximum size of the outcomes that are kept for repeated requests, with ENTRY_BYTES each."""
+ENTRY_BYTES = 256
+
+
+class KeyOutcome(NamedTuple):
+    matched: int
+    """How many keys met the conditions."""
+    previous: bytes | None
+
+
+class Keys:
+    """Only the catalogue modifies the table. Expired keys stay in it until `expire` is called."""
+
+    def __init__(self, topics: Topics) -> None:
+        self._topics = topics
+        self.restore(b"")
+
+    def __bool__(self) -> bool:
+        return bool(self._outcomes)  # the latest one is always kept
+
+    def is_expired(self, name: str, now_ms: int) -> bool:
+        return self.deadlines.get(name, inf) <= now_ms
+
+    def expired(self, now_ms: int) -> list[str]:
+        return [name for name, deadline_ms in self.deadlines.items() if deadline_ms <= now_ms]
+
+    def outcome(self, request: Sequence[int]) -> KeyOutcome | None:
+        """Return the outcome of a recently applied request."""
+        return self._outcomes.get(tuple(request))
+
+    def change(self, command: ChangeKeys, now_ms: int) -> bool:
+        """Apply a command and return whether it is new. Raises PlaitError without changing anything."""
+        node, *position = request = tuple(command.request)
+        if request in self._outcomes:
+            return False
+        if position <= self._forgotten.get(node, []):
+            raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
+        if not command.topic_id and self._topics.get(STRINGS_TOPIC):
+            raise StaleGeneration("the strings have left the catalogue; nothing was changed")
+        names = list(dict.fromkeys(command.names))
+        for name in names:
+            self._check_kind(name, command.topic_id)
+        previous = self._value(names[0], now_ms) if command.wants_previous else None
+        deadlines = {name: self._new_deadline(command, name, now_ms) for name in names}
+        matched = [name for name in names if self._matches(command, name, deadlines[name], now_ms)]
+        if command.action == "set":
+            self._check_room(matched, command.value)
+        for name in matched:
+            if command.action == "set":
+                self._put(name, command.value, deadlines[name])
+            elif command.action == "delete":
+                self.remove(name)
+            else:
+                self._set_deadline(name, deadlines[name])
+        self._remember(request, KeyOutcome(len(matched), previous))
+        return True
+
+    def expire(self, now_ms: int) -> None:
+        """Remove expired strings. An expired topic keeps its deadline until it is deleted."""
+        for name in self.expired(now_ms):
+            if name in self.strings:
+                self.remove(name)
+
+    def remove(self, name: str) -> None:
+        self.deadlines.pop(name, None)
+        if name in self.strings:
+            self._strings_bytes -= _size_bytes(name, self.strings.pop(name))
+
+    def drop_strings(self) -> None:
+        for name in list(self.strings):
+            self.remove(name)
+
+    def follow_namespace(self, namespace: str, is_registered: bool) -> None:
+        """Rename the strings that a namespace's registration or deletion would hide.
+
+        All strings are in the default namespace, where names with a registered prefix are escaped.
+        """
+        names = [name for name in self.strings if name.lstrip(ESCAPE).startswith(f"{namespace}.")]
+        moved = [(name, self.strings[name], self.deadlines.get(name, inf)) for name in names]
+        for name in names:
+            self.remove(name)
+        for name, value, deadline in moved:
+            renamed = ESCAPE + name if is_registered else name.removeprefix(ESCAPE)
+            if self._topics.get(renamed) is None:
+                self._put(renamed, value, deadline)
+
+    def _put(self, name: str, value: bytes, deadline: float) -> None:
+        self.remove(name)
+        self.strings[name] = value
+        self._strings_bytes += _size_bytes(name, value)
+        self._set_deadline(name, deadline)
+
+    def _value(self, name: str, now_ms: int) -> bytes | None:
+        return None if self.is_expired(name, now_ms) else self.strings.get(name)
+
+    def _check_kind(self, name: str, topic_id: int) -> None:
+        topic = self._topics.get(name)
+        if topic_id and (topic is None or topic.topic_id != topic_id):
+            raise NotFound(f"{name} was deleted; nothing was changed")
+        if topic is not None and not topic_id:
+            raise WrongKind(f"{name} is a {topic.kind}, not a string; nothing was changed")
+
+    def _check_room(self, names: list[str], value: bytes) -> None:
+        added = sum(_size_bytes(name, value) for name in names)
+        freed = sum(_size_bytes(name, self.strings[name]) for name in names if name in self.strings)
+        if self._strings_bytes + added - freed > STRINGS_BYTES_MAX:
+            raise LimitReached(
+                f"{names[0]} was not set: a cluster's strings take at most {STRINGS_BYTES_MAX:,} bytes; "
+                "delete some, or set them with an expiry",
+                reason="string_bytes",
+            )
+
+    def _deadline(self, name: str, now_ms: int) -> float:
+        return inf if self.is_expired(name, now_ms) else self.deadlines.get(name, inf)
+
+    def _new_deadline(self, command: ChangeKeys, name: str, now_ms: int) -> float:
+        return new_deadline(command.deadline, command.deadline_ms, self._deadline(name, now_ms), now_ms)
+
+    def _matches(self, command: ChangeKeys, name: str, deadline: float, now_ms: int) -> bool:
+        value, current = self._value(name, now_ms), self._deadline(name, now_ms)
+        exists = not self.is_expired(name, now_ms) if command.topic_id else value is not None
+        holds = conditions_hold(command.conditions, exists, value == command.token, current, deadline)
+        return (exists or command.action == "set") and holds
+
+    def _set_deadline(self, name: str, deadline: float) -> None:
+        if (deadline_ms := stored_deadline(deadline)) is None:
+            self.deadlines.pop(name, None)
+        else:
+            self.deadlines[name] = deadline_ms
+
+    def _remember(self, request: tuple[int, ...], outcome: KeyOutcome) -> None:
+        self._outcomes[request] = outcome
+        self._outcomes_bytes += _size_bytes("", outcome.previous)
+        while self._outcomes_bytes > OUTCOMES_BYTES_MAX:
+            (node, *position), oldest = self._outcomes.popitem(last=False)
+            self._outcomes_bytes -= _size_bytes("", oldest.previous)
+            self._forgotten[node] = max(position, self._forgotten.get(node, []))
+
+    def to_snapshot(self) -> bytes:
+        """Encode the table in insertion order. Canonical CBOR would block the event loop for much longer."""
+        outcomes = [(*request, *outcome) for request, outcome in self._outcomes.items()]
+        return msgpack.encode([self.strings, self.deadlines, outcomes, self._forgotten])
+
+    def restore(self, snapshot: bytes) -> None:
+        """Restore the result of `to_snapshot`, or clear the table if that is empty."""
+        strings, deadlines, outcomes, forgotten = msgpack.decode(snapshot) if snapshot else ({}, {}, [], {})
+        self.strings: dict[str, bytes] = strings
+        self.deadlines: dict[str, int] = deadlines
+        """When strings and topics expire, in milliseconds since the epoch."""
+        self._outcomes = OrderedDict((tuple(row[:3]), KeyOutcome(*row[3:])) for row in outcomes)
+        self._forgotten: dict[int, list[int]] = forgotten
+        """By node, the highest [incarnation, number] whose outcome was dropped."""
+        self._strings_bytes = sum(map(_size_bytes, strings, strings.values()))
+        self._outcomes_bytes = sum(_size_bytes("", each.previous) for each in self._outcomes.values())
+
+
+def check_value(value: bytes) -> None:
+    if len(value) > VALUE_BYTES_MAX:
+        raise BadRequest(
+            f"a string has at most {VALUE_BYTES_MAX:,} bytes, not {len(value):,}; add larger values to a stream"
+        )
+
+
+def _size_bytes(name: str, value: bytes | None) -> int:
+    return ENTRY_BYTES + len(name) + len(value or b"")

@@ -1,0 +1,1 @@
+"""Kafka's classic protocol and its consumer protocol (KIP-848)."""

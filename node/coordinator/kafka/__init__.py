@@ -1,0 +1,1 @@
+"""Kafka's classic consumer groups, and offsets that span topics."""

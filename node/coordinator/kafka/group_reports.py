@@ -1,0 +1,120 @@
+"""Describes a coordinator partition's groups of all types, for Kafka's admin requests and `plait group`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.catalogue.topics import Topic
+from cluster.consumer_groups.kafka.classic import EMPTY, STABLE, ClassicGroup, ClassicGroups
+from cluster.consumer_groups.membership import GroupMembership
+from node.coordinator.offsets import OffsetStore
+
+EMPTY_GROUP_MS = 600_000
+"""How long a classic group that has neither members nor offsets is still reported."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberReport:
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    client_host: str
+    metadata: bytes
+    """Empty unless the group is stable, like `assignment`."""
+    assignment: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class GroupReport:
+    name: str
+    is_classic: bool
+    """False if the broker assigns the partitions. A name with only offsets counts as an empty classic group."""
+    state: str
+    protocol_type: str
+    protocol: str
+    topics: list[str]
+    """The topics to which members of a classic group subscribe."""
+    topic_ids: list[int]
+    """The topics in which the group has offsets or partitions assigned by the broker."""
+    members: list[MemberReport]
+    """The members of a classic group. Empty in a list of all groups."""
+
+
+def report_groups(
+    classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore, name: str, now_ms: int
+) -> list[GroupReport]:
+    """Report one group if it exists, or all groups if `name` is empty."""
+    reports = []
+    for each in [name] if name else sorted({*classic.names(), *assigned.names(), *offsets.names()}):
+        topic_ids = offsets.topic_ids(each)
+        if (found := assigned.group(each)) is not None:
+            topic_ids = sorted({*topic_ids, *found.partitions})
+            reports.append(GroupReport(each, False, found.state, "consumer", "", [], topic_ids, []))
+            continue
+        group = classic.group(each) or ClassicGroup()
+        if group.state != EMPTY or topic_ids or now_ms < group.emptied_ms + EMPTY_GROUP_MS:
+            members = _report_members(group) if name else []
+            protocol = group.protocol if group.state == STABLE else ""
+            reports.append(
+                GroupReport(
+                    each, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members
+                )
+            )
+    return reports
+
+
+def _report_members(group: ClassicGroup) -> list[MemberReport]:
+    return [
+        MemberReport(
+            member_id,
+            member.profile.instance_id,
+            member.profile.client_id,
+            member.profile.client_host,
+            dict(member.profile.protocols)[group.protocol] if group.state == STABLE else b"",
+            member.assignment.opaque if group.state == STABLE else b"",
+        )
+        for member_id, member in group.members.items()
+    ]
+
+
+def describe_for_sdk(
+    name: str, group: ClassicGroup, offsets: OffsetStore, find_topic: Callable[[str | int], Topic | None]
+) -> dict[str, Any]:
+    """Describe a group that the broker does not assign, in the form that `Coordinator.describe` returns."""
+    members = [
+        {
+            "member": member_id,
+            "client": member.profile.client_id,
+            "session_ms": member.profile.session_ms,
+            "joined_ms": member.joined_ms,
+            "generation": group.generation,
+        }
+        for member_id, member in sorted(group.members.items())
+    ]
+    owners = {
+        (topic, number): member_id
+        for member_id, member in group.members.items()
+        for topic, numbers in member.assignment.partitions.items()
+        for number in numbers
+    }
+    topics = []
+    for topic in topics_of(name, group, offsets, find_topic):
+        stored = dict(offsets.positions(name, topic.topic_id))
+        partitions = [
+            {"partition": number, "member": owner, "meant_for": owner, "position": stored.get(number, -1)}
+            for number in range(len(topic.groups))
+            for owner in [owners.get((topic.name, number), "")]
+        ]
+        topics.append([topic.topic_id, partitions])
+    return {"name": name, "members": members, "topics": topics}
+
+
+def topics_of(
+    name: str, group: ClassicGroup, offsets: OffsetStore, find_topic: Callable[[str | int], Topic | None]
+) -> list[Topic]:
+    """Return the existing topics to which a group subscribes or in which it has offsets."""
+    keys: list[str | int] = [*group.topics, *offsets.topic_ids(name)]
+    found = {topic.topic_id: topic for topic in map(find_topic, keys) if topic is not None}
+    return [topic for topic in found.values() if topic.kind == "topic"]

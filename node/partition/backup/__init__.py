@@ -1,0 +1,1 @@
+"""Export of a partition and its import into an empty one."""

@@ -1,0 +1,140 @@
+"""Imports the pages of an export into an empty partition, for a restore.
+
+The leader appends the batches at their original offsets, and then the exported snapshot. The partition stays empty
+to clients until IMPORT_FINISH activates that snapshot. Each page says where it belongs, so a retry adds only what
+the log lacks.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.partition.backup.dead_letter_origins import translate_origin
+from node.partition.backup.replica import TransferReplica
+from node.partition.context import PartitionContext
+from node.partition.leader import PartitionLeader
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, encode_commands
+from node.records.export_pages import Page, PageBatch, decode_page
+from node.state.commands import imports
+from node.state.commands.imports import decoder_of
+from node.state.machine import PartitionState
+from plait.wire import Buffer
+from plait.wire.batch.header import assign
+from plait.wire.errors import BadRequest, Overloaded, PlaitError
+from replication.machine.interface import Proposal, Role, RoleChange
+from replication.machine.time_slice import TimeSlice
+from replication.runtime.promise import Promise
+
+IMPORT_RETRY_MS = 200
+
+
+class Importer:
+    __slots__ = ("_context", "_is_busy", "_partition")
+
+    def __init__(self, partition: TransferReplica, context: PartitionContext) -> None:
+        self._partition = partition
+        self._context = context
+        self._is_busy = False
+
+    def decode_ahead(self) -> None:
+        """Start decoding a complete snapshot, so that IMPORT_FINISH does not block a follower's event loop."""
+        state = self._partition.state
+        if state.imported.decoder is None and state.imported.has_snapshot:
+            finish = TimeSlice(self._context.clock).finish
+            self._context.tasks.spawn(f"{self._partition.name}/import", finish, decoder_of(state).steps())
+
+    async def write(self, data: Buffer, hold: bool, catalogue_version: int) -> bool:
+        """Import a page, or with `hold` only begin its import. Return whether the import is complete."""
+        page = decode_page(data)
+        await self._partition.read_index().wait()
+        if self._context.catalogue_version() < catalogue_version:
+            raise self._overloaded("has not received the latest definitions")
+        if self._is_busy:  # the checks below need every earlier page to be applied
+            raise self._overloaded("is still importing an earlier page")
+        self._is_busy = True
+        try:
+            return await self._write(page, hold)
+        finally:
+            self._is_busy = False
+
+    async def _write(self, page: Page, hold: bool) -> bool:
+        partition, state, leader = self._partition, self._partition.state, self._partition.leader
+        if leader is None:
+            raise partition.refusal()
+        if state.imported.export_id == page.export_id and not state.imported.is_active:
+            return True
+        self._check(page, hold)
+        if proposals := self._proposals(page, hold):
+            await leader.proposals.propose_import(partition.group, proposals).wait()
+        if hold or not state.imported.has_snapshot:
+            return False
+        await self._finish(leader)
+        return True
+
+    def _check(self, page: Page, hold: bool) -> None:
+        partition, progress = self._partition, self._partition.state.imported
+        if page.is_queue != partition.state.is_queue:
+            raise self._refused(f"is a {partition.topic.kind}, and the page is not from one")
+        if partition.publishes.proposed_next:
+            raise self._refused("has received messages", "move them elsewhere, delete it, and restore again")
+        if progress.is_active and (progress.export_id, progress.snapshot_bytes) != (
+            page.export_id,
+            page.snapshot_bytes,
+        ):
+            raise self._refused("holds part of another backup", "delete it, or finish that restore")
+        if page.previous_end > progress.end or page.chunk_position > progress.received_bytes:
+            raise self._refused("lacks an earlier page", "send the pages in order")
+        if not hold and (refusal := partition.admission.resource_refusal()) is not None:
+            raise refusal.error(partition.name, partition.number)
+
+    def _proposals(self, page: Page, hold: bool) -> list[Proposal]:
+        """Return the log entries for the parts of a page that are not imported yet."""
+        progress, proposals = self._partition.state.imported, []
+        if not progress.is_active:
+            proposals.append(self._command(0, imports.begin(page.export_id, page.snapshot_bytes)))
+        if hold:
+            return proposals
+        batches = [each for each in page.batches if each.base_offset >= progress.end]
+        proposals += map(self._batch, batches)
+        if chunk := page.chunk[progress.received_bytes - page.chunk_position :]:
+            end = batches[-1].end if batches else progress.end
+            proposals.append(self._command(end, imports.add_chunk(chunk)))
+        return proposals
+
+    def _batch(self, each: PageBatch) -> Proposal:
+        payload = bytearray(each.payload)
+        # Kafka consumers ignore metadata with a lower leader epoch than that of a batch they have read.
+        assign(batch_of(payload), each.base_offset, self._partition.publishes.term)
+        translate_origin(batch_of(payload), each.origin, self._context)
+        return Proposal(KIND_BATCH, each.base_offset, each.record_count, bytes(payload))
+
+    def _command(self, offset: int, command: list[Any]) -> Proposal:
+        log_time_ms = self._partition.log_time_ms(self._context.clock.monotonic_ns())
+        return Proposal(KIND_COMMANDS, offset, 0, encode_commands(log_time_ms, [command]))
+
+    async def _finish(self, leader: PartitionLeader) -> None:
+        partition, state = self._partition, self._partition.state
+        decoded: object = await TimeSlice(self._context.clock).finish(decoder_of(state).steps())
+        if not isinstance(decoded, PartitionState) or decoded.is_queue != state.is_queue:
+            raise self._refused(f"cannot read the backup's snapshot ({decoded!r:.300})", "delete it")
+        if partition.leader is not leader:
+            raise partition.refusal()
+        if self._context.subscriptions(partition.topic.topic_id)[1].keys() - state.topic_subscriptions.keys():
+            raise self._overloaded("is still creating its subscriptions")
+
+        def restart_leader(done: Promise[Any]) -> None:
+            """Run at once, because the leader role refers to parts of the replaced state."""
+            if done.error is None:
+                partition.role_changed(RoleChange(partition.publishes.term, Role.LEADER, ready=True))
+
+        command = self._command(state.imported.end, imports.finish())
+        finished = leader.proposals.propose_import(partition.group, [command])
+        finished.then(restart_leader)
+        await finished.wait()
+
+    def _refused(self, cause: str, advice: str = "check the backup") -> PlaitError:
+        return BadRequest(f"{self._partition.name} {cause}; the page was not imported: {advice}")
+
+    def _overloaded(self, cause: str) -> PlaitError:
+        message = f"{self._partition.name} {cause}; nothing was done; try again"
+        return Overloaded(message, reason="restore", retry_after_ms=IMPORT_RETRY_MS)

@@ -1,0 +1,1 @@
+"""Peek, pending leases and message trace, which consume nothing."""

@@ -1,0 +1,254 @@
+"""Read-only browsing of a queue or shared subscription: peek, pending leases and message trace.
+
+The leader serves these requests after confirming its leadership. Nothing is leased, counted or changed. A scan
+yields to the event loop between steps, so a page is not a consistent snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from itertools import islice
+from typing import Any, NamedTuple
+
+import structlog
+import trio
+
+from node.delivery import record_state
+from node.delivery.lease_owners import has_deadline
+from node.delivery.record_state import LEASED, RecordState
+from node.delivery.subscription import SharedSubscription
+from node.partition.browse.cursor import (
+    READY,
+    STEP_RECORDS,
+    STEP_RUNS,
+    Cursor,
+    Page,
+    PeekQuery,
+    describe_message,
+    has_header,
+    next_span,
+    state_name,
+)
+from node.partition.browse.trace import trace_record
+from node.records.cache import RecordCache
+from node.records.entries import read_envelope
+from node.records.filtering import matcher_of
+from node.state.machine import PartitionState
+from plait.wire.batch import RecordRun, iterate_run
+from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, StorageDamaged
+from plait.wire.filters import Filter
+from plait.wire.native.requests.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
+from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
+from replication.storage.log import GroupLog
+
+BROWSE_REQUESTS_MAX = 4
+"""Maximum concurrent browse requests per partition. Each may hold a few MiB of the log in memory."""
+BROWSE_RETRY_MS = 100
+"""Retry delay suggested to clients that exceed the limit on concurrent browse requests."""
+
+
+class PendingQuery(NamedTuple):
+    subscription: str
+    offset: int
+    """The first offset to consider."""
+    limit: int
+    consumer: str
+    """List only this consumer's leases; empty for all consumers."""
+    idle_ms: int
+    """List only leases at least this old."""
+
+
+class TraceQuery(NamedTuple):
+    subscription: str
+    offset: int
+
+
+class Browser:
+    """Serves one partition's read-only inspection requests: peek, pending leases and message trace."""
+
+    def __init__(
+        self,
+        name: str,
+        state: PartitionState,
+        log: GroupLog,
+        tasks: Tasks,
+        log_time_ms: Callable[[], int],
+        dead_letter: Callable[[str], str] = lambda subscription: "",
+        filter_of: Callable[[str], Filter | None] = lambda subscription: None,
+    ) -> None:
+        """`dead_letter` maps a subscription's name to the name of its dead-letter queue."""
+        self._name = name
+        self._state = state
+        self._log = log
+        self._tasks = tasks
+        self._log_time_ms = log_time_ms
+        self._dead_letter = dead_letter
+        self._filter_of = filter_of
+        self._in_flight = 0
+
+    def peek(self, query: PeekQuery, promise: Promise[dict[str, Any]]) -> None:
+        """Resolve `promise` with a page of `messages` and the cursor `after` (None on the last page)."""
+        self._start("peek", self._peek, query, promise)
+
+    def pending(self, query: PendingQuery, promise: Promise[dict[str, Any]]) -> None:
+        """Resolve `promise` with a page of leased `ranges` and the cursor `after` (None on the last page)."""
+        self._start("pending", self._pending, query, promise)
+
+    def trace(self, query: TraceQuery, promise: Promise[dict[str, Any]]) -> None:
+        """Resolve `promise` with a message's state and history (see `trace_record`), plus `published_ms`."""
+        self._start("trace", self._trace, query, promise)
+
+    def _start(
+        self,
+        operation: str,
+        handler: Callable[[Any], Awaitable[Any]],
+        query: Any,
+        promise: Promise[dict[str, Any]],
+    ) -> None:
+        if self._in_flight >= BROWSE_REQUESTS_MAX:
+            promise.reject(
+                Overloaded(
+                    f"{self._name} is already serving {BROWSE_REQUESTS_MAX} browse requests; try again",
+                    reason="looks",
+                    retry_after_ms=BROWSE_RETRY_MS,
+                )
+            )
+            return
+        self._in_flight += 1
+        self._tasks.spawn(f"{self._name}/{operation}", self._run, handler, query, promise)
+
+    async def _run(
+        self, handler: Callable[[Any], Awaitable[Any]], query: Any, promise: Promise[dict[str, Any]]
+    ) -> None:
+        try:
+            promise.resolve(await handler(query))
+        except PlaitError as error:
+            promise.reject(error)
+        except Exception as error:  # a bug here must not stop the node or leave the client waiting
+            structlog.get_logger("plait.partition").error("look failed", partition=self._name, exc_info=error)
+            promise.reject(InternalError(f"internal error in {self._name}; nothing was changed"))
+        finally:
+            self._in_flight -= 1
+
+    def _shared(self, subscription: str) -> SharedSubscription:
+        """Look up a subscription. Do not keep the result across an await: a snapshot may replace it."""
+        shared = self._state.shared.get(subscription)
+        if shared is None:
+            raise NotFound(f"{self._name} has no shared subscription {subscription!r}")
+        return shared
+
+    # Peek
+
+    async def _peek(self, query: PeekQuery) -> dict[str, Any]:
+        source, page = RecordCache(self._log, self._tasks), Page(min(query.limit, PEEK_MESSAGES_MAX))
+        cursor: Cursor | None = (query.priority, query.offset)
+        if query.order == "offset" and query.since_ms:
+            cursor = 0, max(query.offset, self._state.time_index.before_timestamp(query.since_ms))
+        while cursor is not None:
+            await _yield_if_due(page)
+            shared = self._shared(query.subscription)
+            span = next_span(shared, query, cursor, self._state.next_offset, page)
+            if span is None:
+                cursor = None
+            elif page.is_finished:
+                break
+            elif span.state is None:
+                cursor = span.priority, span.last + 1
+            elif (run := source.run(span.first, min(span.last, span.first + STEP_RECORDS - 1))) is None:
+                cursor = span.priority, await self._load(source, query.subscription, span.first)
+            else:
+                cursor = span.priority, self._add_matches(page, query, shared, span.state, run)
+        return {"messages": page.items, "after": cursor, "records_read": page.records_read}
+
+    async def _load(self, source: RecordCache, subscription: str, offset: int) -> int:
+        """Load a record from disk and return the offset to resume at, skipping a record that was removed."""
+        try:
+            await source.load(offset)
+            return offset
+        except StorageDamaged:
+            shared = self._shared(subscription)
+            if offset >= shared.window.end or shared.window.runs(offset, offset):
+                raise
+            return offset + 1
+
+    def _add_matches(
+        self, page: Page, query: PeekQuery, shared: SharedSubscription, state: RecordState, run: RecordRun
+    ) -> int:
+        """Add the matching records of `run` to the page, and return the offset to resume at."""
+        page.charge_records(run)
+        now_ms, record_filter = self._log_time_ms(), self._filter_of(query.subscription)
+        matcher = matcher_of(record_filter) if record_filter is not None else None
+        for record in iterate_run(run):
+            if page.is_full:
+                return record.offset
+            if not query.since_ms <= record.timestamp_ms < query.until_ms:
+                continue
+            if query.header and not has_header(record, query.header, query.value):
+                continue
+            if matcher and record.offset >= shared.window.filtered_until and not matcher.matches(record):
+                continue
+            name = state_name(shared, record.offset, state, now_ms)
+            if name and query.state in ("", name) and (query.order == "offset" or name == READY):
+                size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)
+                page.add(describe_message(shared, record, state, name), size_bytes)
+        return run.last_offset + 1
+
+    # Pending leases
+
+    async def _pending(self, query: PendingQuery) -> dict[str, Any]:
+        page = Page(min(query.limit, PENDING_RANGES_MAX))
+        offset: int | None = query.offset
+        while offset is not None and not page.is_finished:
+            await _yield_if_due(page)
+            offset = self._scan_leases(page, query, offset)
+        return {"ranges": page.items, "after": None if offset is None else (0, offset)}
+
+    def _scan_leases(self, page: Page, query: PendingQuery, offset: int) -> int | None:
+        """Add matching leases to `page` in a bounded scan. Return the offset to resume at, or None at the end."""
+        now_ms, scanned, next_offset = self._log_time_ms(), 0, offset
+        for first, last, state in islice(self._shared(query.subscription).window.runs_from(offset), STEP_RUNS):
+            if page.is_full:
+                page.charge_runs(scanned)
+                return next_offset
+            scanned, next_offset = scanned + 1, last + 1
+            if state.kind == LEASED and query.consumer in ("", state.consumer):
+                found = record_state.pending(max(first, offset), last, state, now_ms)
+                if found.idle_ms >= query.idle_ms:
+                    page.add(_describe_lease(found), 0)
+        page.charge_runs(scanned)
+        return next_offset if scanned == STEP_RUNS else None
+
+    # Trace
+
+    async def _trace(self, query: TraceQuery) -> dict[str, Any]:
+        offset, next_offset = query.offset, self._state.next_offset
+        if offset >= next_offset:
+            raise NotFound(f"{self._name} has no message {offset} yet; the next one gets offset {next_offset}")
+        published_ms = await self._published_ms(offset)
+        dead_letter = self._dead_letter(query.subscription)
+        found = trace_record(self._shared(query.subscription), offset, self._log_time_ms(), dead_letter)
+        return {**found, "published_ms": published_ms}
+
+    async def _published_ms(self, offset: int) -> int | None:
+        """Return the log time at which a record was stored, or None if its batch has been removed."""
+        entries = self._log.cached_from_offset(offset, 1)
+        try:
+            found = entries if entries is not None else await self._log.read_from_offset(offset, 1)
+        except StorageDamaged:
+            return None
+        return read_envelope(found[0].payload).log_time_ms if found and found[0].base_offset <= offset else None
+
+
+async def _yield_if_due(page: Page) -> None:
+    """Yield to the event loop if the scan has done enough work since it last yielded."""
+    if page.step >= 1:
+        page.step = 0.0
+        await trio.lowlevel.checkpoint()
+
+
+def _describe_lease(lease: record_state.Pending) -> dict[str, Any]:
+    found = lease._asdict()
+    if not has_deadline(lease.first_delivery_ms, lease.deadline_ms):
+        del found["deadline_ms"]
+    return found

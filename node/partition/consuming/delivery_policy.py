@@ -1,0 +1,140 @@
+"""Applies a queue's delivery settings: pause, rate limit, single active consumer, soft leases and eviction.
+
+The policy decides how many records may be leased; the dispatcher decides which consumer gets them. The token
+bucket is not replicated, so a new leader starts with a full one.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from cluster.admission.rates import TokenBucket
+from cluster.model.topic_settings import QueueSettings, Settings
+from node.delivery.lease_owners import is_connection
+from node.dispatch.command_chunks import QueuedCommand
+from node.dispatch.consumer import Grant
+from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
+from node.dispatch.soft_leases import SoftLease
+from node.partition.publish import PublishHandler
+from node.state.commands import leases as lease_commands
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.wire.queue_arguments import is_quorum
+from replication.runtime.environment import Clock
+
+
+class DeliveryPolicy:
+    """The delivery settings and rate limiter of one partition."""
+
+    __slots__ = ("_bucket", "_clock", "_is_quorum", "_offered_next", "next_ns", "paused", "single", "soft")
+
+    def __init__(self, settings: Settings, clock: Clock) -> None:
+        self._clock = clock
+        self.paused = False
+        self.single = False
+        """Whether the queue has a single active consumer."""
+        self.soft = False
+        """Whether to keep leases only in the leader's memory where possible, instead of replicating them."""
+        self._bucket: TokenBucket | None = None
+        self._offered_next = 0  # the records from this offset on have not been offered to consumers yet
+        self.next_ns: int | None = None
+        """When the rate limit allows the next lease; None if it is not blocking delivery."""
+        self.apply_settings(settings)
+
+    def apply_settings(self, settings: Settings) -> None:
+        queue = settings if isinstance(settings, QueueSettings) else QueueSettings()
+        self.paused, self.single = queue.paused, queue.single_active_consumer
+        self.soft = queue.leases == "soft"
+        self._is_quorum = is_quorum(queue.attributes)
+        self.next_ns = None
+        rate = queue.max_deliver_records_per_s
+        if rate != (self._bucket.rate_per_s if self._bucket is not None else None):
+            self._bucket = TokenBucket(rate, self._clock.monotonic_ns()) if rate else None
+
+    def allowance(self) -> int:
+        """Return how many records may be leased now."""
+        if self.paused:
+            return 0
+        if self._bucket is None:
+            return UNLIMITED_RECORDS
+        now_ns = self._clock.monotonic_ns()
+        allowance = self._bucket.available(now_ns)
+        self.next_ns = None if allowance else now_ns + self._bucket.next_token_ns(now_ns)
+        return allowance
+
+    def grant(
+        self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
+    ) -> tuple[list[QueuedCommand], list[SoftLease]]:
+        """Assign records to consumers, and evict those that exceed the length limit.
+
+        Return (commands to replicate, leases to keep only in memory).
+        """
+        if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
+            state.shared[QUEUE_SUBSCRIPTION].selected = 0
+        length = publishes.length
+        if length.limit is None and not length.has_drops:
+            return self._lease(dispatcher, publishes, state, settings)
+        commands = length.pop_drops()
+        commands += length.evict_requeued(min(max(self._offered_next, state.next_offset), publishes.leasable_next))
+        leases, soft = self._lease(dispatcher, publishes, state, settings)
+        self._offered_next = publishes.leasable_next
+        if (leases or soft) and length.credit():  # the consumers take more in the next turn
+            return commands + leases, soft
+        offered = state.next_offset if self.soft else publishes.leasable_next  # a soft lease awaits the commit
+        return commands + leases + length.evict(offered), soft
+
+    def amqp_credit(self, dispatcher: Dispatcher) -> int:
+        """Return how many more records the queue's AMQP consumers can be given now."""
+        credit = dispatcher.amqp_credit(QUEUE_SUBSCRIPTION, single=self.single)
+        return credit and min(credit, self.allowance())
+
+    def _lease(
+        self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
+    ) -> tuple[list[QueuedCommand], list[SoftLease]]:
+        dispatcher.now_ms, dispatcher.retry_ms = publishes.log_time_ms, None
+        if not dispatcher or not (allowance := self.allowance()):
+            return [], []
+        softly = self.soft and dispatcher.soft.is_open
+        next_offset = state.next_offset if softly else publishes.leasable_next
+        grants = dispatcher.choose(next_offset, state.mean_record_bytes(), allowance, single=self.single)
+        commands, soft, records = [], [], 0
+        for grant in grants:
+            consumer = grant.consumer
+            lease_ms = consumer.lease_ms or settings.lease_ms
+            records += grant.records
+            if softly and is_connection(consumer.consumer_id):  # a receipt must survive this leader
+                shared = state.shared[consumer.subscription]
+                soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
+            else:
+                commands.append(_lease_command(dispatcher, grant, lease_ms))
+        self.charge(records)
+        return commands, soft
+
+    def deliver_soft_leases(self, dispatcher: Dispatcher, check_id: int, *, leads: bool) -> list[QueuedCommand]:
+        """Deliver the in-memory leases that waited for this node to confirm that it is still the leader.
+
+        Return LEASE commands for those that must be replicated instead, which is all of them unless `leads`.
+        """
+        commands: list[QueuedCommand] = []
+        for lease in dispatcher.soft.pop_unconfirmed(check_id):
+            if lease.grant.consumer.detached:
+                dispatcher.cancel_grant(lease.grant)
+            elif leads and dispatcher.soft.begin(lease):
+                dispatcher.on_soft_leased(lease.grant)
+            else:
+                commands.append(_lease_command(dispatcher, lease.grant, lease.lease_ms))
+        return commands
+
+    def charge(self, records: int) -> None:
+        """Charge records that are about to be leased to the rate limit."""
+        if self._bucket is not None and records:
+            self._bucket.take(records, self._clock.monotonic_ns())
+
+
+def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:
+    consumer = grant.consumer
+    command = lease_commands.lease(consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges)
+    if dispatcher.large:
+        command += consumer.whole_groups, True
+    elif consumer.whole_groups:
+        command.append(True)
+    return command, partial(dispatcher.on_lease_result, grant)

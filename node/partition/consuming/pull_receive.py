@@ -1,0 +1,313 @@
+"""Pull receive at the partition leader: each request is a consumer whose credit is used once.
+
+The leases belong to an anonymous owner named after the request. A retry therefore finds them in the replicated
+state, on any leader, and gets the same records again instead of new ones.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, NamedTuple
+
+from node.delivery.lease_owners import is_node_owner
+from node.delivery.record_state import DEAD_LETTER_PENDING, UNDELIVERED, Blame, Loss
+from node.delivery.subscription import SharedSubscription
+from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, LeasedRun
+from node.dispatch.dispatcher import Dispatcher
+from node.partition.consuming.delivery_policy import DeliveryPolicy
+from node.partition.consuming.parked_receives import IDLE_RECEIVES_MAX, ParkedReceives
+from node.partition.consuming.queue_lifecycle import QueueLifecycle
+from node.partition.proposal_queue import ProposalQueue
+from node.state.commands import lease_expiry, leases, usage
+from node.state.machine import PartitionState
+from plait.wire.batch import positions
+from plait.wire.errors import BadRequest, PlaitError, Unavailable
+from replication.runtime.promise import Promise
+
+ATTEMPTS_REMEMBERED = 1_000
+"""How many retried or cancelled requests a leader remembers, in order to refuse their earlier attempts."""
+RECHECK_MS = 100
+"""Interval at which the leader checks requests that are in progress. Idle long polls need no check."""
+TIMEOUT_STEP_MS = 100
+"""While long polls are parked, timeouts are rounded up to a multiple of this, so that one turn ends many."""
+GRACE_MS = 1_000
+"""How long a request may outlast its wait while records are still being filtered or read from disk."""
+_UNSEEN = Loss(Blame.NONE, *NOTHING_DELIVERED)
+
+
+class LeaseTimes(NamedTuple):
+    """When the records of a leased run were first delivered, and when their lease began, in log time."""
+
+    first_delivery_ms: int
+    leased_ms: int
+
+
+class ReceiveResult(NamedTuple):
+    runs: list[LeasedRun]
+    available: bool = False
+    """For a request with `max_records` 0, whether there are records to lease."""
+    ready: int = 0
+    """The number of records that are left in the partition and not leased."""
+    times: Sequence[LeaseTimes] = ()
+    """One for each of `runs`."""
+
+
+@dataclass(slots=True)
+class Receive:
+    """Lease up to `max_records` to `owner`, or return the records that it already holds.
+
+    With `max_records` 0, lease nothing and wait until records are available.
+    """
+
+    subscription: str
+    owner: str
+    attempt: int
+    max_records: int
+    max_bytes: int
+    lease_ms: int
+    wait_ms: int
+    promise: Promise[ReceiveResult] = field(default_factory=Promise)
+    whole_groups: bool = False
+
+
+@dataclass(slots=True)
+class CancelReceive:
+    """End a request and requeue its records without counting the delivery, unless a later attempt has arrived."""
+
+    owner: str
+    attempt: int
+    promise: Promise[None] = field(default_factory=Promise)
+
+
+@dataclass(slots=True)
+class _Waiting:
+    request: Receive
+    consumer: Consumer
+    shared: SharedSubscription
+    deadline_ms: int
+    runs: list[LeasedRun] = field(default_factory=list)
+    times: list[LeaseTimes] = field(default_factory=list)
+    size_bytes: int = 0
+    surplus: list[list[int]] = field(default_factory=list)
+    """[lease id, first, last] of leased records that exceed `max_bytes`."""
+
+    def collect(self, runs: list[LeasedRun]) -> None:
+        """Keep leased records until `max_bytes` is reached. The last record kept may exceed it."""
+        for leased in runs:
+            run, room = leased.run, self.request.max_bytes - self.size_bytes
+            count = run.count if room > 0 else 0
+            if 0 < room < len(run.body):
+                starts = positions(run.body)
+                count = sum(start < room for start in starts)
+                leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
+            if count:
+                state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
+                self.runs.append(leased)
+                self.times.append(LeaseTimes(state.first_delivery_ms, state.leased_ms))
+                self.size_bytes += len(leased.run.body)
+            if count < run.count:
+                self.surplus.append([leased.lease_id, run.first_offset + count, run.last_offset])
+
+
+class ReceiveHandler:
+    """Serves the receive requests of one partition during one term."""
+
+    def __init__(
+        self,
+        state: PartitionState,
+        dispatcher: Dispatcher,
+        policy: DeliveryPolicy,
+        lifecycle: QueueLifecycle,
+        proposals: ProposalQueue,
+        schedule_turn: Callable[[], None],
+    ) -> None:
+        self._state = state
+        self._dispatcher = dispatcher
+        self._policy = policy
+        self._lifecycle = lifecycle
+        self._proposals = proposals
+        self._schedule_turn = schedule_turn
+        self._waiting: dict[str, _Waiting] = {}  # by owner, oldest first
+        self._parked: ParkedReceives[_Waiting] = ParkedReceives()
+        self._releasing: dict[str, Promise[Any]] = {}  # by owner; the last command that requeues its records
+        self._attempts: dict[str, int] = {}  # by owner; the lowest attempt that is still valid
+        self.next_ms: int | None = None
+        """The log time at which `respond` must run again."""
+
+    def receive(self, request: Receive, now_ms: int) -> None:
+        owner, shared = request.owner, self._state.shared.get(request.subscription)
+        if owner in self._releasing:  # the retry must not get records that are about to be requeued
+            self._releasing[owner].then(partial(self._after_release, request, now_ms))
+            return
+        ended = request.promise.abandoned or request.attempt < self._attempts.get(owner, 0)
+        error = _ended_error() if ended else self._lifecycle.refusal(owner)
+        if error is not None or shared is None:
+            missing = f"the partition has no shared subscription {request.subscription!r} yet; try again"
+            request.promise.reject(error or Unavailable(missing))
+            return
+        self._remember(owner, request.attempt)
+        self._unpark(owner)
+        if (earlier := self._waiting.pop(owner, None)) is not None:
+            earlier.request.promise.reject(_ended_error())
+        deliver, on_closed = partial(self._deliver, owner), partial(self._on_closed, request)
+        consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
+        consumer.whole_groups = request.whole_groups
+        self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
+        shared.gaps = self._state.compaction
+        self._dispatcher.add(consumer, shared)
+        request.promise.when_abandoned(partial(self._wake, owner))
+
+    def cancel(self, request: CancelReceive) -> None:
+        owner = request.owner
+        if request.attempt >= self._attempts.get(owner, 0):
+            self._remember(owner, request.attempt + 1)
+            self._abort(owner, _ended_error())
+        request.promise.resolve(None)
+
+    def offer_credit(self) -> None:
+        """Give credit to the requests that have no records yet. Call this before assigning records."""
+        for owner, waiting in list(self._waiting.items()):
+            if waiting.request.promise.abandoned:
+                self._abort(owner, _ended_error())
+            elif self._policy.single and not is_node_owner(owner):
+                self._abort(owner, single_active_error("the queue"))
+            else:
+                waiting.consumer.prefetch = 0 if _has_records(waiting) else waiting.request.max_records
+
+    def respond(self, now_ms: int) -> None:
+        """Complete the requests that have their records or have timed out. Call this after assigning records."""
+        if not self._waiting and not self._parked:
+            self.next_ms = None
+            return
+        while (first := self._parked.first_deadline()) is not None and first[0] <= now_ms:
+            self._unpark(first[1])
+        idle: defaultdict[str, int] = defaultdict(int)
+        due: list[int] = []
+        woken: defaultdict[str, int] = defaultdict(int)
+        for owner, waiting in list(self._waiting.items()):
+            request = waiting.request
+            if waiting.consumer.reserved or (_has_records(waiting) and self._dispatcher.is_reading_for(owner)):
+                due.append(now_ms + RECHECK_MS)
+                continue
+            if waiting.runs:
+                self._finish(waiting)
+                continue
+            available = self._dispatcher.available(request.subscription, self._state.next_offset)
+            available = min(available, self._policy.allowance()) if available else 0
+            timed_out = now_ms >= waiting.deadline_ms
+            if not request.max_records and available > (0 if timed_out else woken[request.subscription]):
+                woken[request.subscription] += 1  # one record must not wake every long poll
+                self._finish(waiting, available=True)
+            elif not (timed_out or available or _has_records(waiting)) and (
+                idle[request.subscription] >= IDLE_RECEIVES_MAX
+            ):
+                waiting.consumer.throttled = True
+                self._parked.add(owner, request.subscription, waiting.deadline_ms, self._waiting.pop(owner))
+            elif not timed_out:
+                idle[request.subscription] += 1
+                due.append(min(waiting.deadline_ms, now_ms + RECHECK_MS) if available else waiting.deadline_ms)
+            elif now_ms < waiting.deadline_ms + GRACE_MS and (
+                available or waiting.shared.window.filtered_until < self._state.last_stable_offset
+            ):
+                due.append(now_ms + RECHECK_MS)
+            else:
+                self._finish(waiting)
+        for name in self._parked.subscriptions():
+            available = self._dispatcher.available(name, self._state.next_offset)
+            available = min(available, self._policy.allowance()) if available else 0
+            for owner in self._parked.oldest(name, max(available, IDLE_RECEIVES_MAX) - idle[name]):
+                self._wake(owner)
+        if (first := self._parked.first_deadline()) is not None:
+            self.next_ms = -(-min([first[0], *due]) // TIMEOUT_STEP_MS) * TIMEOUT_STEP_MS
+        else:
+            self.next_ms = min(due, default=None)
+
+    def _deliver(self, owner: str, runs: list[LeasedRun]) -> None:
+        """Find the request by its owner, because a consumer that referred to it would form a reference cycle."""
+        self._wake(owner)
+        self._waiting[owner].collect(runs)
+
+    def _on_closed(self, request: Receive, error: PlaitError) -> None:
+        self._parked.pop(request.owner)
+        self._waiting.pop(request.owner, None)
+        request.promise.reject(error)
+
+    def _wake(self, owner: str) -> None:
+        self._unpark(owner)
+        self._schedule_turn()
+
+    def _unpark(self, owner: str) -> None:
+        if (waiting := self._parked.pop(owner)) is not None:
+            waiting.consumer.throttled = False
+            self._waiting[owner] = waiting
+
+    def _finish(self, waiting: _Waiting, available: bool = False) -> None:
+        request = waiting.request
+        self._remove(waiting)
+        if waiting.surplus:
+            self._release(request.owner, leases.release(request.subscription, waiting.surplus))
+        shared = waiting.shared
+        leaving = shared.window.counts[DEAD_LETTER_PENDING] + shared.evicting
+        ready = max(0, shared.backlog_records(self._state.next_offset) - shared.window.leased_count - leaving)
+        request.promise.resolve(ReceiveResult(waiting.runs, available, ready, waiting.times))
+
+    def _abort(self, owner: str, error: PlaitError) -> None:
+        self._unpark(owner)
+        waiting = self._waiting.get(owner)
+        if waiting is not None:
+            self._remove(waiting)
+            waiting.request.promise.reject(error)
+        if (waiting and waiting.consumer.reserved) or any(
+            shared.leased_by(owner) for shared in self._state.shared.values()
+        ):
+            self._release(owner, [*lease_expiry.consumer_gone(owner), list(_UNSEEN)])
+
+    def _remove(self, waiting: _Waiting) -> None:
+        del self._waiting[waiting.request.owner]
+        self._dispatcher.remove(waiting.consumer)
+        self._dispatcher.note_poll(waiting.request.subscription)
+        if self._lifecycle.tracks_consumers and not self._state.usage.consumers:
+            self._proposals.add(usage.touch())
+
+    def _release(self, owner: str, command: list[Any]) -> None:
+        released: Promise[Any] = Promise()
+        self._releasing[owner] = released
+
+        def on_result(result: Any) -> None:
+            if self._releasing.get(owner) is released:
+                del self._releasing[owner]
+            released.complete(result)
+
+        self._proposals.add(command, on_result)
+
+    def _after_release(self, request: Receive, now_ms: int, released: Promise[Any]) -> None:
+        if released.error is not None:
+            request.promise.reject(released.error)
+        else:
+            self.receive(request, now_ms)
+            self._schedule_turn()
+
+    def _remember(self, owner: str, attempt: int) -> None:
+        if attempt:
+            self._attempts[owner] = attempt
+            if len(self._attempts) > ATTEMPTS_REMEMBERED:
+                del self._attempts[next(iter(self._attempts))]
+
+
+def _has_records(waiting: _Waiting) -> bool:
+    consumer = waiting.consumer
+    return bool(waiting.runs or consumer.reserved or waiting.shared.leased_by(consumer.consumer_id))
+
+
+def _ended_error() -> PlaitError:
+    return BadRequest("this receive request was cancelled or replaced by a retry; use a new request id")
+
+
+def single_active_error(queue: str) -> PlaitError:
+    return BadRequest(
+        f"{queue} has a single active consumer, so it does not support receive; use consume",
+        reason="single_active_consumer",
+    )

@@ -1,0 +1,295 @@
+"""Exclusive consumers, auto-delete and queue expiry: the leader's side of node/state/queue_usage.py.
+
+The leader of a queue's first partition decides; the other partitions accept any consumer that it accepted. It
+registers consumers in the replicated state when these features need them, records idle time with UNUSED commands,
+and deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last
+consumer cancels, or RECONNECT_GRACE_MS after that consumer disconnects. A queue does not expire while any of its
+partitions has pending dead letters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Any
+
+import structlog
+
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
+from node.delivery.lease_owners import is_connection, is_node_owner
+from node.dispatch.consumer import Consumer
+from node.partition.context import PartitionContext
+from node.state.commands import usage as usage_commands
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from node.state.queue_usage import HAS_EXCLUSIVE, HAS_OTHERS, QUEUE_EXPIRED
+from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
+from replication.runtime.promise import Promise
+
+_logger = structlog.get_logger("plait.partition")
+
+IDLE_STEPS = 4
+"""How often an unused queue's idle time is saved per expiry period. A leader change loses the unsaved part."""
+REATTACH_GRACE_MS = 3_000
+"""How long a new leader waits for existing consumers to reattach before it accepts an exclusive consumer."""
+RECONNECT_GRACE_MS = 60_000
+"""How long an `auto_delete` queue outlives its last consumer's connection, and how long a new leader waits before
+expiring any queue. A node with 10,000 queues takes about a quarter of this time to start.
+"""
+DELETE_RETRY_MS = 500
+"""Delay before retrying the deletion of an expired queue."""
+DEAD_LETTER_POLL_MS = 250
+"""Interval at which an unused queue checks whether its dead letters have been moved."""
+
+
+class QueueLifecycle:
+    """Enforces consumer exclusivity and deletes an unused queue. Active only on a queue's first partition."""
+
+    __slots__ = (
+        "_attaching",
+        "_auto_delete",
+        "_cancelled_ms",
+        "_clock",
+        "_context",
+        "_deleting",
+        "_drained_ms",
+        "_expires_ms",
+        "_has_dead_letter_queue",
+        "_idle_check_in_flight",
+        "_is_first_partition",
+        "_keep_until_ms",
+        "_reattach_deadline_ns",
+        "_reschedule",
+        "_state",
+        "_term",
+        "_term_start_ms",
+        "_topic",
+    )
+
+    def __init__(
+        self,
+        topic: Topic,
+        number: int,
+        state: PartitionState,
+        context: PartitionContext,
+        reschedule: Callable[[], None],
+    ) -> None:
+        """`reschedule` is called when the result of `next_ms` may have changed."""
+        self._topic = topic
+        self._is_first_partition = number == 0 and topic.kind == "queue"
+        self._state = state
+        self._context = context
+        self._clock = context.clock
+        self._reschedule = reschedule
+        self._term = 0
+        self._term_start_ms = 0
+        self._keep_until_ms = 0
+        """The log time before which the queue must not expire, so that clients can reconnect."""
+        self._reattach_deadline_ns = 0
+        """When the previous leader's consumers are assumed to have reattached."""
+        self._attaching: dict[str, Consumer] = {}
+        """Consumers whose attach is waiting for a command to be applied."""
+        self._idle_check_in_flight = False
+        self._deleting = False
+        self._cancelled_ms = -1
+        self._auto_delete = False
+        self._expires_ms: int | None = None
+        self._has_dead_letter_queue = False
+        self._drained_ms = -1
+        """The queue's idle-time checkpoint (`usage.counted_ms`) when it last had no pending dead letters."""
+        self.apply_settings(topic.settings)
+
+    def apply_settings(self, settings: Settings) -> None:
+        if isinstance(settings, QueueSettings) and self._is_first_partition:
+            self._auto_delete, self._expires_ms = settings.auto_delete, settings.expires_ms
+            self._has_dead_letter_queue = has_dead_letter_target(settings)
+
+    def set_term(self, term: int, log_time_ms: int, *, alone: bool) -> None:
+        """Start working as the leader of `term`, or stop if `term` is 0. `alone` means a single-node cluster."""
+        self._term = term
+        self._term_start_ms = log_time_ms
+        self._keep_until_ms = log_time_ms + RECONNECT_GRACE_MS if self._state.log_time_ms else 0
+        self._attaching.clear()
+        self._idle_check_in_flight = False
+        self._drained_ms = -1
+        had_leader = self._state.log_time_ms > 0 and not alone
+        self._reattach_deadline_ns = (
+            self._clock.monotonic_ns() + REATTACH_GRACE_MS * 1_000_000 if had_leader else 0
+        )
+
+    # Consumers
+
+    @property
+    def tracks_consumers(self) -> bool:
+        """Whether every consumer must be registered in the replicated state."""
+        return self._auto_delete or self._expires_ms is not None
+
+    def attach(self, consumer: Consumer, attached: list[str]) -> list[Any] | None:
+        """Check that a consumer may attach, and return the command to apply first, if any.
+
+        Raises NotFound if the queue has expired, and InUse or Unavailable on an exclusivity conflict.
+        """
+        if not self._is_first_partition:
+            return None
+        name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
+        if usage.expired:
+            raise self._refusal(QUEUE_EXPIRED)
+        if usage.exclusive not in ("", name):
+            raise self._refusal(HAS_EXCLUSIVE)
+        if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
+            raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
+        if exclusive and usage.exclusive != name:
+            self._check_exclusive(consumer, attached)
+        if usage.exclusive == name if exclusive else not self.tracks_consumers or name in usage.consumers:
+            return None
+        self.expect(consumer)
+        return usage_commands.attach(name, exclusive)
+
+    def refusal(self, owner: str = "") -> PlaitError | None:
+        """Return the error for a receive request if the queue has expired or has an exclusive consumer."""
+        if self._state.usage.expired:
+            return self._refusal(QUEUE_EXPIRED)
+        if is_node_owner(owner):  # AMQP's basic.get ignores an exclusive consumer
+            return None
+        if self._state.usage.exclusive or any(each.options.exclusive for each in self._attaching.values()):
+            return self._refusal(HAS_EXCLUSIVE)
+        return None
+
+    def expect(self, consumer: Consumer) -> None:
+        """Mark a consumer as attaching until `finish_attach` or `leave` is called."""
+        self._attaching[consumer.consumer_id] = consumer
+
+    def registration_commands(self, attached: list[str]) -> list[list[Any]]:
+        """Build commands that register attached consumers after auto-delete or expiry has been enabled."""
+        if not self.tracks_consumers:
+            return []
+        return [
+            usage_commands.attach(name, False)
+            for name in filter(is_connection, attached)
+            if name not in self._state.usage.consumers
+        ]
+
+    def finish_attach(self, consumer: Consumer, result: Any) -> PlaitError | None:
+        """Handle the result of an attach command. Return an error if the consumer must be rejected."""
+        still_attaching = self._attaching.get(consumer.consumer_id) is consumer
+        if still_attaching:
+            del self._attaching[consumer.consumer_id]
+        if isinstance(result, PlaitError):
+            return result
+        if result:
+            return self._refusal(result)
+        return None if still_attaching else Unavailable("the consumer left before it was attached")
+
+    def leave(self, name: str) -> None:
+        """Cancel a consumer's pending attach, if it has one."""
+        self._attaching.pop(name, None)
+
+    def on_cancelled(self, consumers: Sequence[str], gone: Promise[None]) -> None:
+        """Record an explicit cancel once `gone` completes, so that auto-delete skips its grace period."""
+
+        def on_result(_: Promise[None]) -> None:
+            # Otherwise another consumer left later and may reconnect.
+            if self._state.usage.last_detached in consumers:
+                self._cancelled_ms = self._state.usage.counted_ms
+
+        gone.then(on_result)
+
+    def _check_exclusive(self, consumer: Consumer, attached: list[str]) -> None:
+        """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
+        if self._clock.monotonic_ns() < self._reattach_deadline_ns:
+            raise Unavailable(
+                f"the leader of {self._topic.name} is new and is waiting for existing consumers to "
+                "reattach; try again"
+            )
+        # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
+        holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
+        name = consumer.consumer_id
+        if any(other != name for other in chain(attached, self._attaching, holders, self._state.usage.consumers)):
+            raise self._refusal(HAS_OTHERS)
+
+    def _refusal(self, reason: int) -> PlaitError:
+        queue = self._topic.name
+        if reason == QUEUE_EXPIRED:
+            return NotFound(f"{queue} is being deleted because it was unused; create it again")
+        if reason == HAS_OTHERS:
+            return InUse(f"{queue} has consumers, so an exclusive consumer cannot attach")
+        return InUse(f"{queue} has an exclusive consumer, so no other consumer can attach")
+
+    # Expiry and auto-delete
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the queue has expired, or is about to because its last consumer has cancelled."""
+        usage = self._state.usage
+        cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._cancelled_ms
+        return usage.expired or (cancelled and not self._attaching)
+
+    def next_ms(self) -> int | None:
+        """Return when to next check whether the queue is unused and should expire, or None for no check."""
+        usage = self._state.usage
+        if not self.tracks_consumers or usage.consumers or usage.expired or self._idle_check_in_flight:
+            return None
+        if self._auto_delete and usage.consumed:
+            if usage.counted_ms == self._cancelled_ms:
+                return 0
+            return max(usage.counted_ms, self._term_start_ms) + RECONNECT_GRACE_MS
+        if self._expires_ms is None:
+            return None
+        counted_ms = max(usage.counted_ms, self._term_start_ms)
+        part_ms = max(0, min(self._expires_ms - usage.unused_ms, -(-self._expires_ms // IDLE_STEPS)))
+        return max(counted_ms + part_ms, self._keep_until_ms)
+
+    def idle_command(self, log_time_ms: int, attached: Callable[[], list[str]]) -> list[Any] | None:
+        """Return the UNUSED command that records the queue's idle time, if it is due.
+
+        If a consumer is still attached, its node was wrongly declared dead; return a command that registers it
+        again. A waiting receive request only resets the idle time.
+        """
+        due_ms = self.next_ms()
+        if due_ms is None or due_ms > log_time_ms:
+            return None
+        self._idle_check_in_flight = True
+        for name in attached():
+            return usage_commands.attach(name, False) if is_connection(name) else usage_commands.touch()
+        counted_ms = self._state.usage.counted_ms
+        if self._has_dead_letter_queue and (self._drained_ms != counted_ms or self._state.outbox):
+            name = f"{self._topic.name}/last-letters"
+            self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
+            return None
+        ends_now = self._auto_delete and self._state.usage.consumed
+        return usage_commands.unused(self._term_start_ms, 0 if ends_now else self._expires_ms or 0)
+
+    def on_idle_result(self, _: Any) -> None:
+        """Allow the next `idle_command`, whether the last one was applied or failed."""
+        self._idle_check_in_flight = False
+
+    async def _wait_for_dead_letters(self, term: int, counted_ms: int) -> None:
+        """Wait until no partition has pending dead letters, the queue is used again, or the term ends."""
+        while term == self._term and counted_ms == self._state.usage.counted_ms:
+            if not self._state.outbox and not await self._context.has_pending_dead_letters(self._topic):
+                self._drained_ms = counted_ms
+                break
+            await self._clock.sleep_ms(DEAD_LETTER_POLL_MS)
+        if term == self._term:
+            self._idle_check_in_flight = False
+            self._reschedule()
+
+    def poll(self) -> None:
+        """Start deleting the queue if it has expired."""
+        if self._state.usage.expired and self._term and not self._deleting:
+            self._deleting = True
+            self._context.tasks.spawn(f"{self._topic.name}/delete", self._delete)
+
+    async def _delete(self) -> None:
+        _logger.info("queue is deleted, nobody uses it", queue=self._topic.name)
+        try:
+            while self._term:  # a successful deletion closes the partition, which ends the term
+                try:
+                    await self._context.delete(self._topic).wait()
+                except NotFound:
+                    return
+                except PlaitError as error:
+                    _logger.warning("queue is not deleted yet", queue=self._topic.name, error=str(error))
+                await self._clock.sleep_ms(DELETE_RETRY_MS)
+        finally:
+            self._deleting = False

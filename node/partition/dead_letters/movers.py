@@ -1,0 +1,141 @@
+"""Owns the background tasks that move a queue's records to other queues: dead-lettering and redrive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import Settings
+from node.partition.context import PartitionContext
+from node.partition.counters import TrafficCounters
+from node.partition.dead_letters.exchange_mover import ExchangeMover
+from node.partition.dead_letters.queue_mover import DeadLetterMover
+from node.partition.dead_letters.redrive_mover import RedriveMover
+from node.partition.mailbox import DeadLettered, Submit
+from node.records.cache import RecordCache
+from node.state.commands import dead_letters
+from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from replication.machine.interface import Range
+from replication.runtime.promise import Promise
+from replication.storage.log import GroupLog
+
+
+class Movers:
+    """The tasks that move a queue partition's records to its dead-letter queue, or back to their source queues."""
+
+    __slots__ = (
+        "_context",
+        "_dead_letters",
+        "_exchange",
+        "_log",
+        "_origin",
+        "_post",
+        "_redrive",
+        "_state",
+        "_term",
+        "_traffic",
+    )
+
+    def __init__(
+        self,
+        context: PartitionContext,
+        topic: Topic,
+        number: int,
+        state: PartitionState,
+        log: GroupLog,
+        post: Callable[[Submit | DeadLettered], None],
+        traffic: TrafficCounters,
+    ) -> None:
+        """`post` sends a message to the partition. Each mover is created when it is first needed."""
+        self._redrive: RedriveMover | None = None
+        self._dead_letters: DeadLetterMover | None = None
+        self._exchange: ExchangeMover | None = None
+        self._context = context
+        self._origin = DeadLetterSource(topic.name, topic.groups[number])
+        self._state = state
+        self._log = log
+        self._term = 0
+        self._post = post
+        self._traffic = traffic
+        self.apply_settings(topic.settings)
+
+    def apply_settings(self, settings: Settings) -> None:
+        """Update the dead-letter target, creating the mover when one is first configured."""
+        target, context = settings.dead_letter, self._context
+        if self._dead_letters is not None:
+            self._dead_letters.target = target or ""
+        elif target is not None and self._state.is_queue:
+            self._dead_letters = DeadLetterMover(
+                self._origin,
+                target,
+                self._state,
+                RecordCache(self._log, context.tasks),
+                context.tasks,
+                context.clock,
+                context.send_dead_letters,
+                self._dead_lettered,
+                self._drop_cycle,
+            )
+            self._dead_letters.set_term(self._term)
+
+    def set_term(self, term: int) -> None:
+        """Start working as the leader of `term`, or stop if `term` is 0."""
+        self._term = term
+        for mover in (self._dead_letters, self._redrive, self._exchange):
+            if mover is not None:
+                mover.set_term(term)
+        self._poll_redrive()
+        self._poll_exchange()
+
+    @property
+    def dead_letter_problem(self) -> str:
+        """The error that is blocking dead letters on the leader, or an empty string."""
+        return next((each.problem for each in (self._dead_letters, self._exchange) if each and each.problem), "")
+
+    def poll(self) -> None:
+        if self._dead_letters is not None:
+            self._dead_letters.poll()
+        self._poll_redrive()
+        self._poll_exchange()
+
+    def redrive_status(self) -> dict[str, Any]:
+        """Return the latest redrive's progress and any blocking `problem`, or an empty dict if there was none."""
+        redrive, problem = self._state.redrive, self._redrive.problem if self._redrive is not None else ""
+        return {**redrive.status(), "problem": problem} if redrive.number else {}
+
+    def _poll_redrive(self) -> None:
+        if self._redrive is not None:
+            self._redrive.poll()
+        elif self._term and self._state.redrive.number:
+            self._redrive = RedriveMover(self._origin, self._state, self._log, self._context, self._submit)
+            self._redrive.set_term(self._term)
+
+    def _poll_exchange(self) -> None:
+        """Follow the replicated state, not the settings: routed batches are sent even after those change."""
+        outbox = self._state.outbox
+        if not outbox.records:
+            return
+        if self._exchange is not None:
+            self._exchange.poll()
+        elif self._term and (outbox.target.queue == VIA_EXCHANGE or outbox.routed.pending):
+            source = RecordCache(self._log, self._context.tasks)
+            self._exchange = ExchangeMover(
+                self._origin, self._state, source, self._context, self._submit, self._traffic
+            )
+            self._exchange.set_term(self._term)
+
+    def _dead_lettered(self, moved: Range) -> Promise[None]:
+        self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
+        message = DeadLettered(moved)
+        self._post(message)
+        return message.promise
+
+    def _drop_cycle(self, gone: Range) -> Promise[Any]:
+        return self._submit(dead_letters.drop_cycle(QUEUE_SUBSCRIPTION, *gone))
+
+    def _submit(self, command: list[Any]) -> Promise[Any]:
+        message = Submit(command)
+        self._post(message)
+        return message.promise

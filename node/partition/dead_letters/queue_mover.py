@@ -1,0 +1,122 @@
+"""Moves the pending dead letters (the outbox) of a queue or shared subscription to its dead-letter queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol
+
+import structlog
+
+from node.partition.mailbox import Published
+from node.records.cache import RecordCache
+from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource, Outbox, StateLookup, pack_dead_letters
+from plait.wire.errors import PlaitError
+from replication.machine.interface import Range
+from replication.runtime.environment import Clock, Tasks
+from replication.runtime.promise import Promise
+
+_logger = structlog.get_logger("plait.partition")
+
+MOVE_RETRY_MS = 1_000
+"""Delay before retrying a dead-letter or redrive move, for example because the target is full or missing."""
+WARNING_INTERVAL_MS = 60_000
+"""Minimum interval between warnings about dead letters that are blocked by the same error."""
+
+
+class OutboxOwner(Protocol):
+    """A queue partition or shared subscription with an outbox: records waiting to move to a dead-letter queue."""
+
+    @property
+    def outbox(self) -> Outbox: ...
+    @property
+    def delivery_state(self) -> StateLookup: ...
+
+
+class BlockedWarning:
+    """Logs why a queue's dead letters are blocked, when the error changes or once per WARNING_INTERVAL_MS."""
+
+    def __init__(self, queue: str, clock: Clock) -> None:
+        self._queue = queue
+        self._clock = clock
+        self._last_error = ""
+        self._repeat_ns = 0
+
+    def log(self, target: str, error: str) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if error != self._last_error or now_ns >= self._repeat_ns:
+            self._last_error, self._repeat_ns = error, now_ns + WARNING_INTERVAL_MS * 1_000_000
+            _logger.warning("dead letters wait", queue=self._queue, target=target, error=error)
+
+
+class DeadLetterMover:
+    """Publishes pending dead letters to the dead-letter queue, one batch at a time. Runs on the leader."""
+
+    def __init__(
+        self,
+        origin: DeadLetterSource,
+        target: str,
+        state: OutboxOwner,
+        source: RecordCache,
+        tasks: Tasks,
+        clock: Clock,
+        send: Callable[[str, int, bytes], Promise[Published]],
+        moved: Callable[[Range], Promise[None]],
+        dropped: Callable[[Range], Promise[Any]] | None = None,
+    ) -> None:
+        """`moved` and `dropped` write to the log that an offset range reached `target` or was discarded."""
+        self._origin = origin
+        self.target = target
+        """The dead-letter queue to use if the replicated state names none. May be empty."""
+        self._state = state
+        self._source = source
+        self._tasks = tasks
+        self._clock = clock
+        self._send = send
+        self._moved = moved
+        self._dropped = dropped or moved
+        self._term = 0
+        self._moving = False
+        self.problem = ""
+        """The error that is blocking the move, or an empty string."""
+        self._warning = BlockedWarning(origin.queue, clock)
+
+    def set_term(self, term: int) -> None:
+        """Start working as the leader of `term`, or stop if `term` is 0."""
+        self._term = term
+        self.problem = ""
+        self.poll()
+
+    def poll(self) -> None:
+        """Start the background task if there are dead letters to move."""
+        if self._term and self._state.outbox.has_head and not self._moving and self._current_target:
+            self._moving = True
+            self._tasks.spawn(f"{self._origin.queue}/dead-letters", self._move_all)
+
+    @property
+    def _current_target(self) -> str:
+        replicated = self._state.outbox.target.queue
+        return "" if replicated == VIA_EXCHANGE else replicated or self.target
+
+    async def _move_all(self) -> None:
+        try:
+            while self._state.outbox.has_head and (term := self._term) and (target := self._current_target):
+                replicated_target = self._state.outbox.target
+                try:
+                    batch, moved = await pack_dead_letters(
+                        self._source, self._state.outbox, self._origin, self._state.delivery_state
+                    )
+                    if replicated_target != self._state.outbox.target:
+                        continue  # the target changed while the batch was being built
+                    if term == self._term and batch:
+                        await self._send(target, self._origin.group, batch).wait()
+                    # The target has stored the batch. Record that only if the term has not changed.
+                    if term == self._term:
+                        await (self._moved if batch else self._dropped)(moved).wait()
+                    self.problem = ""
+                except PlaitError as error:
+                    self.problem = error.message
+                    self._warning.log(target, str(error))
+                    await self._clock.sleep_ms(MOVE_RETRY_MS)
+        finally:
+            self._moving, self.problem = False, ""
+            self._source.clear()

@@ -1,0 +1,355 @@
+"""The leader's side of a redrive: moves dead letters back to their source queues, or to a given target."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from hashlib import blake2b
+from itertools import chain, pairwise
+from typing import Any, NamedTuple
+
+import structlog
+
+from cluster.admission.rates import TokenBucket
+from cluster.catalogue.topics import Topic
+from cluster.model.dead_letter_counts import COUNTS
+from cluster.model.features import LEVEL_6
+from node.partition.context import PartitionContext, TargetPartition
+from node.partition.dead_letters.queue_mover import MOVE_RETRY_MS
+from node.partition.dead_letters.routing_headers import with_source_route
+from node.records.cache import RecordCache
+from node.state.commands import redrive as redrive_commands
+from node.state.dead_letter_outbox import (
+    MOVE_RECORDS,
+    DeadLetterSource,
+    Headers,
+    kept_headers,
+    pack_head,
+    subscription_of,
+)
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
+from node.structures.ranges import Range, extend
+from plait.wire.batch import Record, iterate_run
+from plait.wire.batch.priority import partitioning_key
+from plait.wire.errors import NotFound, Overloaded, PlaitError
+from plait.wire.headers.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
+from plait.wire.partitioning import partition_for_key
+from replication.runtime.promise import Promise
+from replication.storage.log import GroupLog
+
+_logger = structlog.get_logger("plait.partition")
+
+WAITING_RECORDS_MAX = 4 * MOVE_RECORDS
+"""Number of selected but not yet moved records at which a redrive stops selecting more."""
+SELECT_RANGES_MAX = 64
+"""Maximum record ranges that one redrive step selects, counted separately for each target."""
+REDELIVER_RECORDS = 64
+"""Records that one command returns to a subscription. A retry must name the same ones, so this cannot change."""
+NOT_A_DEAD_LETTER = "no dead letter"
+NO_QUEUE = "its queue is gone"
+FROM_TOPIC = "it comes from a topic"
+OTHER_DEAD_LETTER_QUEUE = "its queue has other dead letters"
+"""Reasons for skipping a record. They are stored in the log and sent to clients, so they must not change."""
+
+
+class _DeadLetter(NamedTuple):
+    """What a redrive needs to know about a record of the dead-letter queue."""
+
+    offset: int
+    origins: list[str]
+    """The queues and topics that dead-lettered it, newest first."""
+    key: bytes | None
+    """Its key or message group."""
+    subscription: str
+    """The shared subscription that last dead-lettered it, or an empty string."""
+    original_offset: int
+    producer_id: int
+    """The producer that stored it here, or -1 if it has no `subscription`."""
+
+
+class RedriveMover:
+    """Moves a partition's dead letters back to their sources or a given target, one batch at a time."""
+
+    def __init__(
+        self,
+        origin: DeadLetterSource,
+        state: PartitionState,
+        log: GroupLog,
+        context: PartitionContext,
+        submit: Callable[[list[Any]], Promise[Any]],
+    ) -> None:
+        """`submit` proposes a command and resolves with its result."""
+        self.problem = ""
+        """The error that is blocking the redrive, or an empty string."""
+        self._origin = origin
+        self._state = state
+        self._log = log
+        self._context = context
+        self._submit = submit
+        self._term = 0
+        self._running = False
+        self._is_source: dict[str, bool] = {}  # by queue; cached for one step
+        self._bucket: TokenBucket | None = None  # not replicated: a new leader starts with a full one
+
+    def set_term(self, term: int) -> None:
+        """Start working as the leader of `term`, or stop if `term` is 0."""
+        self._term = term
+        self.poll()
+
+    def poll(self) -> None:
+        """Start the background task if a redrive is unfinished."""
+        if self._term and not self._running and not self._state.redrive.is_finished:
+            self._running = True
+            self._context.tasks.spawn(
+                f"{self._origin.queue}/redrive", self._run, RecordCache(self._log, self._context.tasks)
+            )
+
+    async def _run(self, source: RecordCache) -> None:
+        clock = self._context.clock
+        try:
+            while (term := self._term) and not self._state.redrive.is_finished:
+                before = self._progress
+                self.problem = await self._select_and_move(source, term)
+                if self.problem and self._progress == before:
+                    _logger.warning("redrive waits", queue=self._origin.queue, error=self.problem)
+                    await clock.sleep_ms(MOVE_RETRY_MS)
+        finally:
+            self._running = False
+            self.problem = ""
+
+    @property
+    def _progress(self) -> tuple[int, int, int, bool]:
+        redrive = self._state.redrive
+        return redrive.number, redrive.scan_offset, redrive.moved, redrive.passed_on
+
+    async def _select_and_move(self, source: RecordCache, term: int) -> str:
+        """Select more records and move one batch to each target. Return the last error message, if any."""
+        problem = ""
+        try:
+            await self._select(source, term)
+        except PlaitError as error:
+            problem = error.message
+        for target in list(self._state.redrive.outboxes):
+            try:
+                await self._move(source, term, target)
+            except PlaitError as error:  # one failing target must not block the others
+                problem = f"{target}: {error.message}"
+        if self._state.redrive.must_pass_on and term == self._term:
+            try:
+                await self._start_next_partition(term)
+            except PlaitError as error:
+                problem = f"the next partition: {error.message}"
+        return problem
+
+    async def _start_next_partition(self, term: int) -> None:
+        """Continue the redrive on the next partition, with the rest of its message limit. Raises PlaitError."""
+        redrive, topic = self._state.redrive, self._context.topic(self._origin.queue)
+        groups = topic.groups if topic is not None else ()
+        if self._origin.group in groups[:-1]:
+            following = groups[groups.index(self._origin.group) + 1]
+            spec = redrive.spec._replace(limit=redrive.remaining)
+            command = redrive_commands.redrive(QUEUE_SUBSCRIPTION, spec.to_list())
+            await self._context.submit_to_leader(following, command).wait()
+        if term == self._term:
+            await self._submit(redrive_commands.redrive_passed(QUEUE_SUBSCRIPTION, redrive.number)).wait()
+
+    async def _select(self, source: RecordCache, term: int) -> None:
+        """Read the next records and commit each one's target queue and partition, which is chosen by key."""
+        redrive, shared = self._state.redrive, self._state.shared[QUEUE_SUBSCRIPTION]
+        if not redrive.is_scanning or redrive.waiting >= WAITING_RECORDS_MAX:
+            return
+        if shared.window.free_range_capacity(self._context.allows_large_windows()) < MOVE_RECORDS:
+            raise Overloaded(
+                "the skipped messages form too many separate ranges: consume or purge some of them",
+                reason="ranges",
+            )
+        number, at, spec, left = redrive.number, redrive.scan_offset, redrive.spec, redrive.remaining
+        if spec.rate_per_s:
+            if redrive.waiting:  # a blocked target must not get a burst when it recovers
+                return
+            left = min(left, await self._wait_for_tokens(spec.rate_per_s))
+        allowed = left
+        first = max(at, shared.window.floor)
+        until = min(redrive.end_offset, first + MOVE_RECORDS)
+        picks: dict[str, list[Range]] = {}
+        skipped: dict[str, int] = {}
+        self._is_source.clear()
+        for letter in await _read(source, shared.window.free_ranges(first, until - 1) if first < until else []):
+            offset = letter.offset
+            if spec.origin and spec.origin not in letter.origins[:1]:
+                continue
+            if spec.subscription and spec.subscription != letter.subscription:
+                continue
+            if not left:
+                until = offset
+                break
+            name, reason = self._route(spec, letter)
+            if not name:
+                skipped[reason] = skipped.get(reason, 0) + 1
+                continue
+            extend(picks.setdefault(name, []), offset, offset)
+            left -= 1
+            if sum(map(len, picks.values())) == SELECT_RANGES_MAX:
+                until = offset + 1
+                break
+        if spec.rate_per_s and self._bucket is not None:
+            self._bucket.take(allowed - left, self._context.clock.monotonic_ns())
+        if term == self._term:
+            chosen = list(picks.items())
+            command = redrive_commands.redrive_step(
+                QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())
+            )
+            await self._submit(command).wait()
+
+    async def _wait_for_tokens(self, rate_per_s: int) -> int:
+        """Wait until the rate limit allows a message, and return how many it allows."""
+        clock = self._context.clock
+        if self._bucket is None or self._bucket.rate_per_s != rate_per_s:
+            self._bucket = TokenBucket(rate_per_s, clock.monotonic_ns())
+        while not (tokens := self._bucket.available(now_ns := clock.monotonic_ns())):
+            await clock.sleep_until(now_ns + self._bucket.next_token_ns(now_ns))
+        return tokens
+
+    def _route(self, spec: RedriveSpec, letter: _DeadLetter) -> tuple[str, str]:
+        """Return the name of a message's target partition, or an empty name and the reason to skip it."""
+        target, reason = self._choose_target(spec, letter.origins)
+        if target is not None:
+            partition = partition_for_key(letter.key, len(target.groups)) if letter.key is not None else 0
+            return f"{target.name}/{partition}/{target.groups[partition]}", ""
+        if reason == FROM_TOPIC and self._context.features() >= LEVEL_6:
+            return self._source_subscription(letter)
+        return "", reason
+
+    def _source_subscription(self, letter: _DeadLetter) -> tuple[str, str]:
+        """Like `_route`, for a message whose headers name a topic.
+
+        Its producer id, which clients cannot use, gives the partition and shows that the headers are not forged.
+        """
+        topic = self._context.topic(letter.origins[0])
+        subscription_id, group = subscription_of(letter.producer_id)
+        if topic is None or group not in topic.groups:
+            return "", FROM_TOPIC
+        found = self._context.subscriptions(topic.topic_id)[1].get(letter.subscription)
+        # The filter of a recreated subscription may not match the message.
+        if found is None or (found.subscription_id != subscription_id and found.settings.filter is not None):
+            return "", NO_SUBSCRIPTION
+        if found.settings.dead_letter != self._origin.queue:
+            return "", OTHER_DEAD_LETTER_QUEUE
+        return f"{topic.name}/#{found.subscription_id}/{group}", ""
+
+    def _choose_target(self, spec: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
+        """Return a message's target queue, or None and the reason to skip it.
+
+        `origins` lists the queues that dead-lettered the message, newest first. If this queue is among them, the
+        preceding queue is a candidate too. Raises NotFound if an explicit target has been deleted.
+        """
+        if spec.target_group and self._context.is_deleted(spec.target_group):
+            return None, TARGET_DELETED
+        if spec.target:
+            target = self._context.topic(spec.target)
+            if target is None:
+                raise NotFound(f"the redrive target {spec.target} no longer exists")
+            return target, ""
+        first_reason = ""
+        before = [former for later, former in pairwise(origins) if later == self._origin.queue]
+        for origin in (*origins[:1], *before):
+            queue, reason = self._source_queue(spec, origin)
+            if queue is not None:
+                return queue, ""
+            first_reason = first_reason or reason
+        return None, first_reason or NOT_A_DEAD_LETTER
+
+    def _source_queue(self, spec: RedriveSpec, origin: str) -> tuple[Topic | None, str]:
+        """Return the queue named `origin`, or None and the reason why it is not a valid target.
+
+        A producer can forge the origin header, so the queue must be in the requester's namespace and must use this
+        queue as its dead-letter queue, directly or through an exchange.
+        """
+        queue = self._context.topic(origin) if origin.startswith(spec.namespace) else None
+        if queue is None:
+            return None, NO_QUEUE
+        if queue.kind != "queue":  # every subscription would get the message again
+            return None, FROM_TOPIC
+        if origin not in self._is_source:
+            router, own = self._context.dead_letter_router, self._origin.queue
+            is_routed = router is not None and router.leads_to(queue, own)
+            self._is_source[origin] = is_routed or queue.settings.dead_letter == own
+        return (queue, "") if self._is_source[origin] else (None, OTHER_DEAD_LETTER_QUEUE)
+
+    async def _move(self, source: RecordCache, term: int, target: str) -> None:
+        """Move the next batch for a target, if there is one."""
+        redrive = self._state.redrive
+        outbox = redrive.outboxes.get(target)
+        if not outbox:
+            return
+        number, group = redrive.number, self._origin.group
+        name, part, target_group = target.rsplit("/", 2)
+        if self._context.is_deleted(int(target_group)):
+            if term == self._term:
+                await self._submit(redrive_commands.redrive_back(QUEUE_SUBSCRIPTION, number, target)).wait()
+            return
+        if part.startswith("#"):
+            await self._redeliver(source, term, target, int(part[1:]), int(target_group))
+            return
+        spec = redrive.spec
+
+        def headers(record: Record) -> Headers:
+            kept = with_source_route(kept_headers(record), name)
+            return (
+                _renewed(kept, spec.id_header, f"{spec.token}/{group}/{record.offset}") if spec.id_header else kept
+            )
+
+        batch, moved = await pack_head(
+            source, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)
+        )
+        if term == self._term:
+            await self._context.send_dead_letters(
+                TargetPartition(name, int(part), int(target_group)), group, batch
+            ).wait()
+        # The target has stored the batch. Record that only if the term has not changed.
+        if term == self._term:
+            await self._submit(redrive_commands.redriven(QUEUE_SUBSCRIPTION, number, target, *moved)).wait()
+
+    async def _redeliver(
+        self, source: RecordCache, term: int, target: str, subscription_id: int, group: int
+    ) -> None:
+        """Ask a shared subscription to deliver the originals of its next dead letters again."""
+        number, outbox = self._state.redrive.number, self._state.redrive.outboxes[target]
+        head, step = outbox.head(), [number, outbox.moved]
+        first, last = head.first, min(head.last, head.first + REDELIVER_RECORDS - 1)
+        offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]
+        if term != self._term:
+            return
+        command = redrive_commands.redeliver(subscription_id, self._origin.group, step, offsets)
+        command += [True] * self._context.allows_large_windows()
+        refusals = await self._context.submit_to_leader(group, command).wait()
+        if term == self._term:
+            await self._submit(
+                redrive_commands.redelivered(QUEUE_SUBSCRIPTION, number, target, first, last, refusals)
+            ).wait()
+
+
+def _renewed(headers: Headers, id_header: str, seed: str) -> Headers:
+    """Drop the dead-letter history, and set a UUID that depends only on `seed`, so every leader picks the same."""
+    digits = blake2b(seed.encode(), digest_size=15).hexdigest()
+    new_id = f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
+    kept = [each for each in headers if each[0] not in (id_header, COUNTS) and not each[0].startswith(PREFIX)]
+    return [*kept, (id_header, new_id.encode())]
+
+
+async def _read(source: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
+    found: list[_DeadLetter] = []
+    for first, last in ranges:
+        while first <= last:
+            runs, following = source.runs(first, last)
+            for record in chain.from_iterable(iterate_run(run) for run in runs):
+                deaths = read_deaths(record.headers)
+                origins, original = [each.queue for each in deaths], deaths[0].offset if deaths else -1
+                key = record.key if record.key is not None else partitioning_key(record.headers)
+                subscription = (dict(record.headers).get(SUBSCRIPTION) or b"").decode(errors="replace")
+                producer_id = source.producer_id(record.offset) if subscription else -1
+                found.append(_DeadLetter(record.offset, origins, key, subscription, original, producer_id))
+            if following <= last:
+                await source.load(following)
+            first = following
+    return found

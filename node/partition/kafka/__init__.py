@@ -1,0 +1,1 @@
+"""Rules that apply only to topics created through Kafka."""

@@ -1,0 +1,1 @@
+"""Reads of a topic partition by offset or timestamp."""

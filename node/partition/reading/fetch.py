@@ -1,0 +1,324 @@
+"""Reads from a topic partition: long-poll fetches, follower reads and offset lookup by timestamp.
+
+Fetches return only records that Raft has committed. Unless they ask for uncommitted transactions, they stop at the
+last stable offset and omit aborted transactions.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+
+from node.partition.reading.timestamp_search import Match, TimestampSearch
+from node.records.entries import batch_of
+from node.records.rewrite import strip_entry
+from node.state.machine import PartitionState
+from plait.wire.batch import read_header
+from plait.wire.errors import LimitReached, OffsetOutOfRange, PlaitError
+from replication.machine.interface import Entry
+from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.promise import Promise
+from replication.storage.log import GroupLog
+
+WAITING_FETCHES = 20_000
+"""Maximum long-poll fetches waiting at one partition."""
+FETCH_BYTES_MAX = 8 << 20
+"""Maximum bytes that one fetch returns, unless its first batch alone is larger."""
+STRIP_BYTES = 1 << 20
+"""Maximum bytes that one fetch reads from the compacted part of a log."""
+THREAD_QUEUE = "readers"
+
+
+@dataclass(frozen=True, slots=True)
+class Fetched:
+    """The result of a fetch. The first batch may begin before the requested offset."""
+
+    start_offset: int
+    end_offset: int
+    """The last stable offset: one past the last readable record."""
+    next_offset: int
+    batches: Sequence[Buffer]
+    high_watermark: int = -1
+    """One past the last stored record, including open transactions. FetchRpc does not carry it."""
+
+    def within(self, max_bytes: int, offset: int, keep_first: bool) -> Fetched:
+        """Return this result of a fetch from `offset` without the batches that exceed `max_bytes`."""
+        if sum(map(len, self.batches)) > max_bytes:
+            for count, batch in enumerate(self.batches):
+                max_bytes -= len(batch)
+                if max_bytes < 0 and (count or not keep_first):
+                    next_offset = max(offset, read_header(batch).base_offset)
+                    return replace(self, next_offset=next_offset, batches=self.batches[:count])
+        return self
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """The result of an offset lookup, with the partition's readable range (`end` is exclusive)."""
+
+    offset: int
+    start: int
+    end: int
+    match: Match | None = None
+    """The record that a search by timestamp found. FindOffsetRpc does not carry it."""
+
+
+@dataclass(slots=True)
+class Fetch:
+    """A request for records starting at `offset`, waiting up to `wait_ms` if there are none yet."""
+
+    offset: int
+    max_bytes: int
+    """Response size limit, which the first batch may exceed. With 0, the response has offsets but no records."""
+    wait_ms: int
+    nearest: bool = False
+    """Whether a follower may serve the fetch."""
+    promise: Promise[Fetched] = field(default_factory=Promise)
+    uncommitted: bool = False
+    """Whether to include records of open and aborted transactions."""
+
+
+@dataclass(slots=True)
+class Locate:
+    """An offset lookup.
+
+    `at` is "start", "end", "max_timestamp", or a timestamp (ms) for the first record at or after it. A search that
+    finds no record gives the end.
+    """
+
+    at: str | int
+    promise: Promise[Located] = field(default_factory=Promise)
+    uncommitted: bool = False
+    """Whether the end is the high watermark instead of the last stable offset."""
+
+
+class FetchHandler:
+    __slots__ = ("_log", "_name", "_number", "_state", "_tasks", "_waiting", "watchers")
+
+    def __init__(self, name: str, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
+        self._name = name
+        self._state = state
+        self._log = log
+        self._tasks = tasks
+        self._waiting: list[tuple[int, int, Fetch]] = []  # heap by (deadline_ns, number)
+        self._number = 0
+        self.watchers: dict[Callable[[], None], None] = {}
+        """Called when an end offset advances and when the replica stops leading. None may change this dict."""
+
+    def end_offset(self, uncommitted: bool) -> int:
+        """Return the exclusive end of what a reader may see."""
+        return self._state.next_offset if uncommitted else self._state.last_stable_offset
+
+    def empty_result(self, offset: int) -> Fetched:
+        state = self._state
+        return Fetched(state.start_offset, state.last_stable_offset, offset, [], state.next_offset)
+
+    def _notify_watchers(self) -> None:
+        for watcher in self.watchers:
+            watcher()
+
+    def can_skip_read_index(self, request: Fetch) -> bool:
+        """Return whether a fetch is safe without a leadership check.
+
+        Even a deposed leader may return committed records or wait. Reporting that there are none needs ReadIndex.
+        """
+        end = self.end_offset(request.uncommitted)
+        if request.offset == end:
+            return request.wait_ms > 0
+        return self._state.start_offset <= request.offset < end
+
+    def fetch(self, request: Fetch, now_ns: int) -> None:
+        """Serve a fetch, or hold it until records arrive or it times out."""
+        state, offset = self._state, request.offset
+        if not state.start_offset <= offset <= state.next_offset:
+            request.promise.reject(self._out_of_range(offset))
+        elif offset < self.end_offset(request.uncommitted):
+            self.serve(request)
+        elif request.wait_ms <= 0:
+            request.promise.resolve(self.empty_result(offset))
+        elif not self._has_capacity():
+            request.promise.reject(
+                LimitReached(
+                    f"{self._name} has {WAITING_FETCHES} fetches waiting; nothing was read; try again later",
+                    reason="waiting_fetches",
+                )
+            )
+        else:
+            self._number += 1
+            heapq.heappush(self._waiting, (now_ns + request.wait_ms * 1_000_000, self._number, request))
+
+    def wake(self) -> None:
+        """Serve the waiting fetches that now have records."""
+        waiting, self._waiting = self._waiting, []
+        for deadline_ns, number, request in waiting:
+            if request.promise.abandoned:
+                continue
+            if request.offset < self.end_offset(request.uncommitted):
+                self.serve(request)
+            else:
+                heapq.heappush(self._waiting, (deadline_ns, number, request))
+        self._notify_watchers()
+
+    def pop_expired(self, now_ns: int) -> list[Fetch]:
+        """Remove and return the fetches whose wait has ended. The caller must pass each to `time_out`."""
+        expired: list[Fetch] = []
+        while self._waiting and self._waiting[0][0] <= now_ns:
+            request = heapq.heappop(self._waiting)[2]
+            if not request.promise.abandoned:
+                expired.append(request)
+        return expired
+
+    def time_out(self, request: Fetch) -> None:
+        """Complete an expired fetch, with no records unless some have just arrived."""
+        if request.offset < self.end_offset(request.uncommitted):
+            self.serve(request)
+        else:
+            request.promise.resolve(self.empty_result(request.offset))
+
+    @property
+    def next_deadline_ns(self) -> int | None:
+        """When the next waiting fetch times out."""
+        return self._waiting[0][0] if self._waiting else None
+
+    def fail(self, error: PlaitError) -> None:
+        waiting, self._waiting = self._waiting, []
+        for _, _, request in waiting:
+            request.promise.reject(error)
+        self._notify_watchers()
+
+    def locate(self, request: Locate) -> None:
+        """Serve an offset lookup. A search by timestamp runs in a background task."""
+        start, end = self._state.start_offset, self.end_offset(request.uncommitted)
+        if request.at == "start":
+            request.promise.resolve(Located(start, start, end))
+        elif request.at == "end":
+            request.promise.resolve(Located(end, start, end))
+        else:
+            assert isinstance(request.at, int) or request.at == "max_timestamp", "parsed by the gateway"
+            self._tasks.spawn(f"{self._name}/locate", self._search, request)
+
+    def _has_capacity(self) -> bool:
+        """Return whether another fetch may wait, dropping abandoned fetches if the limit is reached."""
+        if len(self._waiting) >= WAITING_FETCHES:
+            self._waiting = [waiting for waiting in self._waiting if not waiting[2].promise.abandoned]
+            heapq.heapify(self._waiting)
+        return len(self._waiting) < WAITING_FETCHES
+
+    def serve(self, request: Fetch) -> None:
+        """Read from an offset that is in range and below the reader's end offset."""
+        if not request.max_bytes:
+            request.promise.resolve(self.empty_result(request.offset))
+            return
+        max_bytes = min(request.max_bytes, FETCH_BYTES_MAX)
+        compacted = request.offset < self._state.compaction.end
+        entries = None if compacted else self._log.cached_from_offset(request.offset, max_bytes)
+        end = self.end_offset(request.uncommitted)
+        if entries is None:
+            # Fix the end offset now: an uncommitted entry may be overwritten during the read.
+            self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, end)
+        else:
+            request.promise.resolve(self._fetched(request, entries, end))
+
+    async def _read(self, request: Fetch, max_bytes: int, committed: int) -> None:
+        compacted = request.offset < self._state.compaction.end
+        try:
+            entries: Sequence[Entry] = await self._log.read_from_offset(
+                request.offset, min(max_bytes, STRIP_BYTES) if compacted else max_bytes
+            )
+        except PlaitError as error:
+            request.promise.reject(error)
+            return
+        if entries and request.offset < self._state.compaction.end:  # compaction may have advanced during the read
+            entries = await self._strip_compacted(entries)
+        if request.offset < self._state.start_offset:  # trimmed during the read, so entries may be missing
+            request.promise.reject(self._out_of_range(request.offset))
+        else:
+            request.promise.resolve(self._fetched(request, entries, committed))
+
+    async def _strip_compacted(self, entries: Sequence[Entry]) -> Sequence[Entry]:
+        """Strip records that compaction has removed but the log files may still contain."""
+        kept = self._state.compaction.kept(
+            entries[0].base_offset, entries[-1].base_offset + entries[-1].record_count - 1
+        )
+        return await self._tasks.offload(THREAD_QUEUE, lambda: [strip_entry(entry, kept) for entry in entries])
+
+    def _fetched(self, request: Fetch, entries: Sequence[Entry], committed: int) -> Fetched:
+        state, offset = self._state, request.offset
+        may_be_removed = state.transactions.aborted or offset < state.compaction.end
+        batches: list[Buffer] = []
+        for entry in entries:
+            if entry.base_offset + entry.record_count > committed:
+                break  # uncommitted, or beyond the start of an open transaction
+            # An empty payload was compacted away.
+            if entry.payload and not (may_be_removed and self._is_removed(entry, request.uncommitted)):
+                batches.append(batch_of(entry.payload))
+            offset = entry.base_offset + entry.record_count
+        if offset == request.offset:  # the log may end in a gap whose batches are no longer on disk
+            offset = max(offset, min(state.compaction.next_kept(offset), committed))
+        return Fetched(state.start_offset, state.last_stable_offset, offset, batches, state.next_offset)
+
+    def _is_removed(self, entry: Entry, uncommitted: bool) -> bool:
+        """Return whether a batch was aborted or completely compacted away.
+
+        Both are checked because compacting an aborted batch also removes it from the aborted set. Neither has
+        offsets below the start offset, which may lie inside the batch.
+        """
+        first, compacted = max(entry.base_offset, self._state.start_offset), self._state.compaction
+        if not uncommitted and first in self._state.transactions.aborted:
+            return True
+        return first < compacted.end and not compacted.kept(first, entry.base_offset + entry.record_count - 1)
+
+    def _out_of_range(self, offset: int) -> OffsetOutOfRange:
+        start, end = self._state.start_offset, self._state.last_stable_offset
+        return OffsetOutOfRange(
+            f"offset {offset} is out of range: {self._name} has offsets {start} to {end - 1}; "
+            "fetch from the start, the end or a timestamp",
+            start=start,
+            end=end,
+        )
+
+    async def _search(self, request: Locate) -> None:
+        search, end = TimestampSearch(self._state, self._log, self._tasks), self.end_offset(request.uncommitted)
+        try:
+            match = await (search.first_at(request.at, end) if isinstance(request.at, int) else search.latest(end))
+        except PlaitError as error:
+            request.promise.reject(error)
+            return
+        state = self._state
+        offset = max(state.start_offset, end if match is None else match.offset)
+        request.promise.resolve(Located(offset, state.start_offset, self.end_offset(request.uncommitted), match))
+
+
+class FollowerReadGate:
+    """Blocks follower reads of a compacted topic until the follower has a record for every key.
+
+    A follower may receive files and snapshots that lack compacted records before it applies the records that
+    superseded them. After a start or restore it therefore asks the leader for the end offset, and serves reads
+    only once it has applied that far.
+    """
+
+    def __init__(self, state: PartitionState, request_end: Callable[[], Promise[Located]]) -> None:
+        self._state = state
+        self._request_end = request_end
+        self._required_offset: int | None = None
+        """The offset that this replica must reach; None until the leader has responded."""
+        self._request: Promise[Located] | None = None
+
+    def reset(self) -> None:
+        """Block reads again after a snapshot has been restored."""
+        self._required_offset = self._request = None
+
+    def is_open(self, compacted: bool) -> bool:
+        """Return whether follower reads are safe, requesting the leader's end offset if it is needed."""
+        if not compacted:
+            return True
+        if self._required_offset is None and self._request is None:
+            self._request = self._request_end()
+            self._request.then(self._on_response)
+        return self._required_offset is not None and self._state.last_stable_offset >= self._required_offset
+
+    def _on_response(self, request: Promise[Located]) -> None:
+        if request is self._request:  # otherwise a snapshot was restored after the request
+            self._request = None
+            self._required_offset = request.result().offset if request.error is None else None

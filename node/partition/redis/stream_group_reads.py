@@ -1,0 +1,157 @@
+"""The leader's side of a stream group read: it chooses the new entries, and the state machine delivers them.
+
+Reads of one group are pipelined. Each chooses the entries after those of the read that is still in flight, and the
+state machine refuses a read whose starting point turns out to be wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+import trio
+
+from cluster.admission.limit_log import LimitLog
+from cluster.model.features import LEVEL_7
+from node.partition.context import PartitionContext
+from node.partition.mailbox import Submit
+from node.partition.redis.stream_reader import StreamReader
+from node.records.redis.stream_ids import ID_MAX, StreamEntry
+from node.state.commands.redis import stream_groups
+from node.state.commands.redis.stream_groups import Operation, Status, claimable
+from node.state.machine import PartitionState
+from node.state.redis.stream_groups import LIMITS, StreamGroup
+from plait.wire.errors import LimitReached
+from replication.runtime.promise import Promise
+
+_LIMITS = {
+    Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
+    Status.TOO_MANY_CONSUMERS: "the group has as many consumers as its node can hold; delete unused ones first",
+    Status.TOO_MANY_PENDING: "the group has as many pending entries as its node can hold; acknowledge some first",
+}
+
+
+def limit_error(status: int, **details: Any) -> LimitReached:
+    name = Status(status).name.lower().replace("too_many", "redis")
+    return LimitReached(_LIMITS[Status(status)], reason=name, **details)
+
+
+CLAIM_POLL_MS_MIN = 100
+"""The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
+
+
+class GroupRead(NamedTuple):
+    consumer: bytes
+    limit: int
+    no_ack: bool = False
+    min_idle_ms: int | None = None
+    """If given, pending entries that have been idle this long are claimed first."""
+
+
+class Wakeup(NamedTuple):
+    """When an empty read is worth repeating."""
+
+    end_offset: int
+    version: int
+    after_ms: int | None
+
+
+@dataclass
+class _Pipeline:
+    lock: trio.StrictFIFOLock = field(default_factory=trio.StrictFIFOLock)
+    last: Promise[Any] | None = None
+    """The latest proposed read."""
+    last_id: int = 0
+    """Where that read should leave the cursor."""
+
+    @property
+    def busy(self) -> bool:
+        return self.last is not None and not self.last.done
+
+    async def drain(self) -> None:
+        if self.last is not None:
+            done = trio.Event()
+            self.last.then(lambda _: done.set())
+            await done.wait()
+
+
+class StreamGroupReads:
+    def __init__(
+        self,
+        state: PartitionState,
+        stream: StreamReader,
+        post: Callable[[Submit], None],
+        now_ms: Callable[[], int],
+        context: PartitionContext,
+        limits: LimitLog,
+    ) -> None:
+        self._state = state
+        self._stream = stream
+        self._post = post
+        self._context = context
+        self._limits = limits
+        self.now_ms = now_ms
+        self._pipelines: WeakValueDictionary[bytes, _Pipeline] = WeakValueDictionary()
+
+    def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
+        context = self._context
+        has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
+        message = Submit(stream_groups.apply(request, operation, name, arguments, *[list(LIMITS)] * has_room))
+        message.promise.then(self._note_limit)
+        self._post(message)
+        return message.promise
+
+    def _note_limit(self, done: Promise[Any]) -> None:
+        if done.value is not None and done.value[0] in _LIMITS:
+            self._limits.refused(limit_error(done.value[0]))
+
+    async def read(
+        self, request: Sequence[int], name: bytes, read: GroupRead
+    ) -> tuple[list[Any], list[StreamEntry], Wakeup]:
+        """Return the result of READ, the entries that were loaded for it, and when to repeat an empty read."""
+        pipeline = self._pipelines.setdefault(name, _Pipeline())
+        state, overlaps = self._state, read.min_idle_ms is None
+        while True:
+            async with pipeline.lock:
+                if not overlaps:
+                    await pipeline.drain()
+                wakeup = Wakeup(state.last_stable_offset, state.stream_groups.version, None)
+                group = state.stream_groups.groups.get(name)
+                if group is None:
+                    return [Status.NO_GROUP, None], [], wakeup
+                ahead = pipeline.busy
+                after_id = pipeline.last_id if ahead else group.last_id
+                entries = await self._entries_after(after_id, read.limit)
+                if ahead and not entries:  # the read in flight may yet take fewer entries than it chose
+                    await pipeline.drain()
+                    after_id = group.last_id
+                    entries = await self._entries_after(after_id, read.limit)
+                if read.min_idle_ms is not None:
+                    wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
+                consumer = group.consumers.get(read.consumer)
+                is_retry = state.stream_groups.results.may_be_applied((request[0], request[1]))
+                if consumer is not None and not (entries or is_retry or wakeup.after_ms == 0):
+                    consumer.polled_ms = self.now_ms()
+                    return [Status.OK, []], [], wakeup
+                new = [[entry.id, entry.offset] for entry in entries]
+                pipeline.last = proposed = self.propose(request, Operation.READ, name, [*read, after_id, new])
+                pipeline.last_id = entries[-1].id if entries else after_id
+            result = await proposed.wait()
+            if result[0] != Status.STALE:
+                return result, entries, wakeup
+            overlaps = False
+
+    async def _entries_after(self, after_id: int, limit: int) -> list[StreamEntry]:
+        if after_id >= self._state.stream.last_id:
+            return []
+        return await self._stream.read(after_id + 1, ID_MAX, limit)
+
+    def _claimable_in_ms(self, group: StreamGroup, min_idle_ms: int) -> int:
+        now_ms = self.now_ms()
+        entry_id = next(claimable(self._state, group, now_ms), None)
+        if entry_id is None:
+            return max(min_idle_ms, CLAIM_POLL_MS_MIN)
+        entry = group.pending[entry_id]
+        return 0 if entry.consumer is None else max(0, entry.delivered_ms + min_idle_ms - now_ms)

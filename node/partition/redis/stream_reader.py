@@ -1,0 +1,125 @@
+"""The leader's reads of a topic partition as a Redis stream. node/rpc/redis/streams.py exposes them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple, Protocol
+
+import trio
+
+from node.partition.mailbox import Submit
+from node.partition.reading.fetch import FetchHandler
+from node.partition.redis.stream_scan import Positions, StreamScan
+from node.records.redis.stream_ids import ID_MAX, StreamEntry
+from node.state.machine import PartitionState
+from plait.wire.errors import Overloaded, PlaitError
+from replication.runtime.environment import Tasks
+from replication.storage.log import GroupLog
+
+
+class StreamInfo(NamedTuple):
+    length: int
+    last_id: int
+    max_deleted_id: int
+    entries_added: int
+    stable_id: int
+    """Entries that become readable later have higher IDs. Below `last_id` while a transaction is open."""
+    first: StreamEntry | None
+    last: StreamEntry | None
+
+
+class StreamReplica(Protocol):
+    """The parts of `Partition` that `StreamReader` uses."""
+
+    state: PartitionState
+    fetches: FetchHandler
+    failure: PlaitError | None
+
+    def refusal(self) -> PlaitError: ...
+    def post_or_reject(self, message: Submit) -> None: ...
+
+
+class StreamReader:
+    """Reads by ID (`Partition.stream`). The caller confirms leadership first. Methods raise PlaitError."""
+
+    def __init__(self, replica: StreamReplica, log: GroupLog, tasks: Tasks) -> None:
+        self.tasks = tasks
+        self._replica = replica
+        self._state = replica.state
+        self._log = log
+        self._positions = Positions()
+
+    async def seek(self, target: int) -> int:
+        """Return an offset that separates the entries with IDs below `target` from the others."""
+        return await self._scan().seek(target)
+
+    async def read(self, first_id: int, last_id: int, count: int, reverse: bool = False) -> list[StreamEntry]:
+        """Read at most a page of the entries first_id..last_id. The result is empty only if there are none."""
+        scan, end = self._scan(), self._state.last_stable_offset
+        first = await scan.seek(first_id)
+        if last_id < ID_MAX:
+            end = min(end, await scan.seek(last_id + 1))
+        return await scan.read(first, end, count, reverse)
+
+    async def read_offsets(self, offsets: Iterable[int]) -> dict[int, StreamEntry]:
+        """Read the entries that exist at these offsets."""
+        scan = self._scan()
+        return {offset: entry for offset in sorted(offsets) for entry in await scan.read(offset, offset + 1, 1)}
+
+    async def find(self, ids: Iterable[int]) -> dict[int, int]:
+        """Return the offset of each ID that has an entry."""
+        scan, found = self._scan(), {}
+        for entry_id in sorted(set(ids)):
+            live = self._state.stream.live(await scan.seek(entry_id), self._state.next_offset)
+            if live and await scan.id_at(live[0][0]) == entry_id:
+                found[entry_id] = live[0][0]
+                self._positions.add(entry_id, live[0][0])
+        return found
+
+    async def stable_id(self) -> int:
+        """See `StreamInfo.stable_id`."""
+        return await self._scan().stable_id()
+
+    async def check_stable(self, ids: Iterable[int]) -> None:
+        """Raise Overloaded if an open transaction may hide one of the entries, so that a delete would miss it."""
+        stable_id = await self.stable_id()
+        if any(stable_id < each <= self._state.stream.last_id for each in ids):
+            raise Overloaded(
+                "an entry is in or after an open transaction; nothing was deleted: retry when the transaction ends"
+            )
+
+    async def describe(self, with_entries: bool = True) -> StreamInfo:
+        stable_id = await self.stable_id()
+        stream, scan, end = self._state.stream, self._scan(), self._state.last_stable_offset
+        counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id
+        if not with_entries:
+            return StreamInfo(*counters, None, None)
+        first, last = await scan.read(0, end, 1), await scan.read(0, end, 1, reverse=True)
+        return StreamInfo(*counters, first[0] if first else None, last[0] if last else None)
+
+    async def wait(self, offset: int, wait_ms: float) -> None:
+        """Wait until a record at or after `offset` is readable, or for `wait_ms`. Raises if leadership ends."""
+        replica, ready = self._replica, trio.Event()
+
+        def check() -> None:
+            if replica.failure is not None or self._state.last_stable_offset > offset:
+                ready.set()
+
+        check()
+        replica.fetches.watchers[check] = None
+        try:
+            with trio.move_on_after(wait_ms / 1_000):
+                await ready.wait()
+        finally:
+            del replica.fetches.watchers[check]
+        if replica.failure is not None:
+            raise replica.refusal()
+
+    async def submit(self, command: list[Any]) -> Any:
+        """Propose a command, and return its result."""
+        message = Submit(command)
+        self._replica.post_or_reject(message)
+        return await message.promise.wait()
+
+    def _scan(self) -> StreamScan:
+        return StreamScan(self._state, self._log, self.tasks, self._positions)

@@ -1,0 +1,1 @@
+"""Removal of records by age, size and compaction."""

@@ -1,0 +1,417 @@
+"""Log compaction: the leader finds records that a newer record with the same key supersedes.
+
+As in Kafka's log cleaner, a pass builds a map of each key's newest offset from the uncompacted part of the log,
+then sweeps the log from its start. Unlike in Kafka, the result is replicated as commands, so a new leader resumes
+where the last pass ended. The work is throttled and runs in a thread, for one partition per node at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from heapq import nlargest
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import structlog
+
+from cluster.admission.limit_log import LimitLog
+from cluster.model.features import LEVEL_7
+from cluster.model.kafka_configs import SegmentRules, segment_rules
+from cluster.model.topic_settings import Settings, TopicSettings
+from node.partition.context import PartitionContext
+from node.partition.kafka.segments import KafkaSegments
+from node.partition.mailbox import Submit
+from node.partition.retention.topic_retention import trim_steps
+from node.records.entries import batch_of
+from node.records.rewrite import shrink_entry
+from node.state.commands import retention
+from node.state.compaction import GAPS_MAX, pack_ranges
+from node.state.machine import PartitionState
+from node.structures.ranges import Range, extend, intersect, normalize
+from plait.wire import Buffer
+from plait.wire.batch import BatchHeader, Record, checked_records, read_header, sections
+from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
+from replication.machine.interface import Entry
+from replication.runtime.promise import Promise
+from replication.storage.log import GroupLog
+
+_logger = structlog.get_logger("plait.compaction")
+
+THREAD_QUEUE = "cleaning"
+GAPS_LIMIT = "compaction_gaps"
+KEYS_MAX = 5_000_000
+"""Maximum keys in a compaction pass's offset map, about 35 bytes each. Later records wait for the next pass."""
+CHUNK_BYTES = 256 * 1024
+"""Log bytes that compaction reads per step."""
+WORK_PERCENT = 25
+"""Percentage of time that a compaction pass works; it sleeps for the rest."""
+BEHIND_RECORDS = 100_000
+"""Uncompacted records from which a pass works for BEHIND_WORK_PERCENT of the time."""
+BEHIND_WORK_PERCENT = 50
+DIRTY_PERCENT = 30
+"""Percentage of uncompacted records in a partition that triggers a compaction pass."""
+PASS_INTERVAL_MS = 1_000
+"""Minimum interval between compaction passes over a partition."""
+PASS_INTERVAL_MAX_MS = 3_600_000
+"""Interval after which any new record triggers a compaction pass; also the delay after an incomplete pass."""
+DIGEST_BYTES = 16
+"""Length of the hash that stands for a key in the offset map."""
+OFFSET_BYTES = 8
+BUCKET_KEYS = 12
+"""Mean keys per bucket of a full offset map."""
+
+
+class Chunk(NamedTuple):
+    """The log entries read in one compaction step."""
+
+    entries: Sequence[Entry]
+    kept: Sequence[Range]
+    """The offsets in the chunk that have not been compacted away."""
+    end: int
+    """The offset after the chunk."""
+    aborted: list[Range]
+    """Batches of aborted transactions, which are left out of `entries`."""
+
+
+class SweepResult(NamedTuple):
+    """The removable records found in one chunk."""
+
+    removable: list[Range]
+    tombstones: int
+    """The number of tombstones that are kept."""
+
+
+class OffsetMap:
+    """The newest offset of each key, up to a bounded number of keys.
+
+    Each bucket is a byte string of (digest, offset) entries. That takes a quarter of a dict's memory, and neither
+    growing nor freeing it blocks the event loop for long.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._buckets = [b""] * (limit // BUCKET_KEYS + 1)
+        self._room = limit
+        self.full = False
+
+    def index(self, chunk: Chunk, before: int) -> int:
+        """Index the chunk's keys below offset `before`, and return the first offset not indexed. Blocking."""
+        buckets = self._buckets
+        for record, digest in _records(chunk, before):
+            number = crc32(digest) % len(buckets)
+            bucket, offset = buckets[number], record.offset.to_bytes(OFFSET_BYTES)
+            head, found, rest = bucket.partition(digest)
+            if not found:
+                if not self._room:
+                    self.full = True
+                    return record.offset
+                self._room -= 1
+            buckets[number] = b"".join((head, digest, offset, rest[OFFSET_BYTES:]))
+        return min(chunk.end, before)
+
+    def sweep(self, chunk: Chunk, before: int, expired_before: int) -> SweepResult:
+        """Find superseded records below `before` and tombstones below `expired_before`. Blocking."""
+        removable: list[Range] = []
+        tombstones, buckets = 0, self._buckets
+        for record, digest in _records(chunk, before):
+            offset, bucket = record.offset, buckets[crc32(digest) % len(buckets)]
+            at = bucket.find(digest) + DIGEST_BYTES
+            newest = int.from_bytes(bucket[at : at + OFFSET_BYTES]) if at >= DIGEST_BYTES else offset
+            if newest > offset or (record.value is None and offset < expired_before):
+                extend(removable, offset, offset)
+            elif record.value is None:
+                tombstones += 1
+        return SweepResult(removable, tombstones)
+
+
+def _kept_bytes(entries: Sequence[Entry], kept: Sequence[Range]) -> int:
+    """Return the size of the batches without the records that compaction removed. Blocking."""
+    return sum(len(batch_of(payload)) for entry in entries if (payload := shrink_entry(entry, kept).payload))
+
+
+def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
+    """Yield the chunk's keyed records below offset `before` that are not compacted away, with their digests."""
+    kept = iter(chunk.kept)
+    first = last = -1
+    new_hash = blake2b(digest_size=DIGEST_BYTES).copy  # twice as fast as the constructor
+    for entry in chunk.entries:
+        batch = batch_of(entry.payload)
+        header = read_header(batch)
+        if header.is_control:
+            continue
+        for record in _readable_records(batch, header):
+            offset = record.offset
+            if offset >= before:
+                return
+            while last < offset:
+                first, last = next(kept, (before, before))
+            if first <= offset and record.key is not None:
+                key_hash = new_hash()
+                key_hash.update(record.key)
+                yield record, key_hash.digest()
+
+
+def _readable_records(batch: Buffer, header: BatchHeader) -> Iterator[Record]:
+    """Yield a batch's records. An undecodable section is kept, and its error left to the consumer."""
+    with suppress(BatchInvalid):
+        for body, section in sections(batch, header):
+            yield from list(checked_records(body, section))
+
+
+class LogCleaner:
+    """Compacts one partition while this replica leads."""
+
+    def __init__(
+        self,
+        name: str,
+        state: PartitionState,
+        log: GroupLog,
+        context: PartitionContext,
+        limits: LimitLog,
+        post: Callable[[Submit], None],
+        done: Callable[[], None],
+    ) -> None:
+        """`post` sends to the partition's mailbox. `done` is called after each pass, which may change `due_ms`."""
+        self._name = name
+        self._settings = TopicSettings()
+        self._rules: SegmentRules | None = None
+        self._state = state
+        self._log = log
+        self._tasks = context.tasks
+        self._clock = context.clock
+        self._lock = context.compaction_lock
+        self._features = context.features
+        self._limits = limits
+        self._post = post
+        self._done = done
+        self._term = 0
+        self._running = False
+        self._not_before_ms = 0
+        self._lift_not_before_ms = 0
+        self._work_percent = WORK_PERCENT
+        self._tombstones_removed_before = 0  # tombstones below this offset have been removed
+        self._submitted: Promise[Any] | None = None  # the result of the last submitted command
+
+    def apply_settings(self, settings: Settings) -> bool:
+        """Apply the topic's settings, and return whether compaction is enabled."""
+        before = self._compacts
+        self._settings = settings if isinstance(settings, TopicSettings) else TopicSettings()
+        self._rules = segment_rules(settings)
+        if self._compacts != before:
+            self._limits.resumed(GAPS_LIMIT)
+            self._not_before_ms = 0
+        return self._compacts
+
+    @property
+    def _compacts(self) -> bool:
+        return self._settings.cleanup != "delete"
+
+    def set_term(self, term: int) -> None:
+        """Start working as the leader of `term`, or stop if `term` is 0."""
+        self._term = term
+        self._limits.resumed(GAPS_LIMIT)
+        self._tombstones_removed_before = self._not_before_ms = 0
+        if self._submitted is not None:
+            self._submitted.reject(NotLeader(f"this node is no longer the leader of {self._name}"))
+
+    def poll(self, log_time_ms: int) -> None:
+        """Lift the gap limit and start a compaction pass, if they are due."""
+        if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
+            self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
+            self._post(Submit(retention.compact(b"", True)))
+        due_ms = self._pass_due_ms(log_time_ms)
+        if due_ms is not None and due_ms <= log_time_ms:
+            self._running = True
+            self._tasks.spawn(f"{self._name}/compaction", self._run, self._term, log_time_ms)
+
+    def due_ms(self, log_time_ms: int) -> int | None:
+        """Return the log time at which `poll` next has work, or None."""
+        return (
+            max(self._lift_not_before_ms, log_time_ms) if self._can_lift_limit else self._pass_due_ms(log_time_ms)
+        )
+
+    @property
+    def _can_lift_limit(self) -> bool:
+        """Whether GAPS_MAX is obsolete but still applies, after stream deletes or an upgrade."""
+        compacted = self._state.compaction
+        return compacted.end > 0 and not compacted.is_unlimited and self._features() >= LEVEL_7
+
+    def _pass_due_ms(self, log_time_ms: int) -> int | None:
+        """Return the log time at which a pass is next due, or None if one is running or there is no work."""
+        if self._running or not self._compacts:
+            return None
+        state, compacted = self._state, self._state.compaction
+        times: list[int] = []
+        first, lag_ms = max(compacted.until, state.start_offset), self._settings.compact_lag_ms
+        if self._rules is not None:
+            return self._kafka_due_ms(KafkaSegments(state, self._rules), first, log_time_ms)
+        if first < state.last_stable_offset:
+            dirty = self._cleanable_end(log_time_ms) - first
+            if dirty * 100 >= (state.backlog_records() or 1) * DIRTY_PERCENT:
+                times.append(log_time_ms)
+            else:
+                last_ms = compacted.passes[-1][1] if compacted.passes else 0
+                times.append(max(last_ms + PASS_INTERVAL_MAX_MS, state.time_index.stored_by_ms(first) + lag_ms))
+                if lag_ms:
+                    times.append(log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS))
+        if compacted.tombstones:
+            times += [
+                at_ms + self._settings.tombstone_ms
+                for until, at_ms in compacted.passes
+                if until > self._tombstones_removed_before
+            ][:1]
+        return max(min(times), self._not_before_ms) if times else None
+
+    def _kafka_due_ms(self, segments: KafkaSegments, first: int, log_time_ms: int) -> int | None:
+        """As in Kafka, only uncompacted records start a pass. Expired tombstones wait for one."""
+        lag_ms = self._settings.compact_lag_ms
+        end = segments.cleanable_end(log_time_ms, lag_ms)
+        due_ms = segments.compaction_due_ms(first, end)
+        if lag_ms and end < segments.cleanable_end(log_time_ms, 0):
+            again_ms = log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS)
+            due_ms = again_ms if due_ms is None else min(due_ms, again_ms)
+        idle_ms = segments.idle_close_ms()
+        if idle_ms is not None and idle_ms > log_time_ms and first < self._state.last_stable_offset:
+            due_ms = idle_ms if due_ms is None else min(due_ms, idle_ms)
+        return None if due_ms is None else max(due_ms, log_time_ms, self._not_before_ms)
+
+    def _cleanable_end(self, log_time_ms: int) -> int:
+        """Return the offset below which records are stable and older than the compaction lag."""
+        lag_ms = self._settings.compact_lag_ms
+        state = self._state
+        if self._rules is not None:
+            return KafkaSegments(state, self._rules).cleanable_end(log_time_ms, lag_ms)
+        if not lag_ms:
+            return state.last_stable_offset
+        return min(state.time_index.trim_point(log_time_ms, lag_ms, None), state.last_stable_offset)
+
+    async def _run(self, term: int, log_time_ms: int) -> None:
+        delay_ms = PASS_INTERVAL_MAX_MS
+        try:
+            async with self._lock:
+                if await self._pass(term, log_time_ms):
+                    delay_ms = PASS_INTERVAL_MS
+        except PlaitError as error:  # leadership or settings changed, or storage failed (reported separately)
+            _logger.info("compaction ended", partition=self._name, reason=str(error))
+        finally:
+            self._running = False
+            self._not_before_ms = log_time_ms + delay_ms if self._term == term else 0
+            self._done()
+
+    async def _pass(self, term: int, log_time_ms: int) -> bool:
+        """Compact the log once. Return False if GAPS_MAX, the limit on offset gaps, kept it from finishing."""
+        state, pass_settings = self._state, self._settings
+        expired_before_ms = log_time_ms - pass_settings.tombstone_ms
+        expired_before = state.compaction.compacted_by(expired_before_ms)
+        # Always keep the last record, so that readers can reach the end of the log.
+        last = state.last_stable_offset - 1
+        keys, until = await self._build_offset_map(term, self._cleanable_end(log_time_ms))
+        offset, tombstones, skipped = state.start_offset, 0, 0
+        while (chunk := await self._read(term, offset, until)) is not None:
+            offset = chunk.end
+            swept = await self._run_throttled(keys.sweep, chunk, until, min(expired_before, last))
+            tombstones += swept.tombstones
+            aborted = (each for each in chunk.aborted if each[1] < min(last, until))
+            found = normalize((*swept.removable, *aborted))
+            removable = self._within_gap_limit(found, chunk.kept)
+            skipped += len(found) - len(removable)
+            if removable:
+                lift_limit = [True] if self._features() >= LEVEL_7 else []
+                await self._submit(term, pass_settings, retention.compact(pack_ranges(removable), *lift_limit))
+        if skipped:
+            _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
+            self._limits.paused(GAPS_LIMIT, f"compaction stops at {GAPS_MAX:,} gaps until every node is upgraded")
+            return False
+        self._limits.resumed(GAPS_LIMIT)
+        await self._submit(term, pass_settings, retention.compacted(until, tombstones, expired_before_ms))
+        self._tombstones_removed_before = expired_before
+        await self._trim_to_size(term, pass_settings, until)
+        return True
+
+    async def _trim_to_size(self, term: int, pass_settings: TopicSettings, until: int) -> None:
+        """Apply `retention_bytes` as Kafka does, to the size after compaction, which only the log tells."""
+        state, limit_bytes, rules = self._state, pass_settings.retention_bytes, self._rules
+        if rules is None or limit_bytes is None or pass_settings.cleanup == "compact":
+            return
+        limit_bytes += rules.segment_bytes
+        if state.time_index.live_bytes <= limit_bytes:
+            return
+        offset = start_offset = state.start_offset
+        sizes: list[tuple[int, int]] = []  # (end offset, bytes) of each chunk
+        while (chunk := await self._read(term, offset, until)) is not None:
+            offset = chunk.end
+            sizes.append((offset, await self._run_throttled(_kept_bytes, chunk.entries, chunk.kept)))
+        rest_bytes = sum(size for _, size in sizes) + state.time_index.bytes_between(offset, state.next_offset)
+        for end, size_bytes in sizes:
+            rest_bytes -= size_bytes
+            if rest_bytes >= limit_bytes:
+                start_offset = min(end, until)
+        for step in trim_steps(state, start_offset):
+            if self._settings == pass_settings:
+                await self._submit(term, pass_settings, retention.trim(step))
+
+    async def _build_offset_map(self, term: int, until: int) -> tuple[OffsetMap, int]:
+        """Build the offset map of the uncompacted records. Also return the offset up to which it is complete."""
+        offset = max(self._state.compaction.until, self._state.start_offset)
+        until = max(until, offset)
+        keys = OffsetMap(min(KEYS_MAX, until - offset))
+        self._work_percent = BEHIND_WORK_PERCENT if until - offset >= BEHIND_RECORDS else WORK_PERCENT
+        while not keys.full and (chunk := await self._read(term, offset, until)) is not None:
+            offset = await self._run_throttled(keys.index, chunk, until)
+        return keys, offset if keys.full else until
+
+    async def _read(self, term: int, offset: int, until: int) -> Chunk | None:
+        """Read the next chunk from `offset`. Return None at `until` or if the term has ended."""
+        if offset >= until or self._term != term:
+            return None
+        entries = await self._log.read_from_offset(offset, CHUNK_BYTES)
+        if not entries or entries[0].base_offset >= until:
+            return None
+        end = entries[-1].base_offset + entries[-1].record_count
+        kept, aborted_offsets = self._state.compaction.kept(offset, end - 1), self._state.transactions.aborted
+        # A batch is tested by its last offset, because the start offset may lie inside it.
+        spans = [(entry.base_offset, entry.base_offset + entry.record_count - 1) for entry in entries]
+        aborted = [span for span in spans if span[1] in aborted_offsets]
+        if aborted:
+            entries = [each for each, span in zip(entries, spans, strict=True) if span[1] not in aborted_offsets]
+        return Chunk(entries, kept, end, aborted)
+
+    async def _submit(self, term: int, pass_settings: TopicSettings, command: list[Any]) -> None:
+        """Commit a compaction command. Raises PlaitError if a leader or settings change made the pass invalid."""
+        if self._term != term:
+            raise NotLeader(f"this node is no longer the leader of {self._name}")
+        if not self._compacts:  # records published since then must be kept
+            raise Unavailable(f"compaction was disabled for {self._name}")
+        if (
+            self._settings.compact_lag_ms > pass_settings.compact_lag_ms
+            or self._settings.tombstone_ms > pass_settings.tombstone_ms
+        ):
+            raise Unavailable(f"compact_lag_ms or tombstone_ms of {self._name} was raised during the pass")
+        if self._rules != segment_rules(pass_settings):
+            raise Unavailable(f"the segment configs of {self._name} changed during the pass")
+        message = Submit(command)
+        self._submitted = message.promise
+        self._post(message)
+        await message.promise.wait()
+
+    async def _run_throttled(self, work: Callable[..., Any], *args: Any) -> Any:
+        """Run `work` in a thread, then sleep long enough to stay within the pass's share of the time."""
+        started_ns = self._clock.monotonic_ns()
+        result = await self._tasks.offload(THREAD_QUEUE, partial(work, *args))
+        now_ns = self._clock.monotonic_ns()
+        percent = self._work_percent
+        await self._clock.sleep_until(now_ns + (now_ns - started_ns) * (100 - percent) // percent)
+        return result
+
+    def _within_gap_limit(self, removable: list[Range], kept: Sequence[Range]) -> list[Range]:
+        """Choose ranges to remove. Where GAPS_MAX applies, prefer those next to a gap, then the longest."""
+        found = intersect(removable, list(kept))
+        room = GAPS_MAX - self._state.compaction.gaps
+        if len(found) <= room or self._features() >= LEVEL_7:
+            return found
+        firsts, lasts = {first for first, _ in kept[1:]}, {last for _, last in kept[:-1]}
+        longer = [each for each in found if each[0] in firsts or each[1] in lasts]
+        others = [each for each in found if each[0] not in firsts and each[1] not in lasts]
+        return sorted(longer + nlargest(max(0, room), others, key=lambda each: each[1] - each[0]))

@@ -1,0 +1,128 @@
+"""Retention: trims a topic by age and size, and releases the log entries that a replica no longer needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import structlog
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_5
+from cluster.model.kafka_configs import SegmentRules, segment_rules
+from cluster.model.topic_settings import Settings, TopicSettings
+from node.partition.context import PartitionContext
+from node.partition.kafka.segments import KafkaSegments
+from node.records.rewrite import shrink_entry
+from node.state.commands import retention
+from node.state.commands.declaration import ENTRY_RANGES_MAX
+from node.state.machine import PartitionState
+from replication.group.driver import Group
+from replication.runtime.environment import NS_PER_MS
+from replication.storage.log import GroupLog
+
+_logger = structlog.get_logger("plait.partition")
+
+RELEASE_INTERVAL_MS = 2_000
+"""Minimum interval at which a replica releases log entries that it no longer needs."""
+
+RETENTION_INTERVAL_MS = 5_000
+"""Minimum interval between retention checks of a topic partition."""
+
+DEAD_LETTER_RETENTION_FACTOR = 2
+"""Factor by which a topic may exceed its retention time and size to keep dead letters that are not moved yet."""
+
+TRIMS_MAX = 1_000
+"""Maximum TRIM commands per retention check. The next check continues from there."""
+
+
+class Retention:
+    """Schedules retention. The leader advances the start offset, and every replica reclaims its own disk space."""
+
+    __slots__ = (
+        "_context",
+        "_log",
+        "_rules",
+        "_settings",
+        "_state",
+        "next_release_ns",
+        "next_trim_ns",
+        "release_pending",
+    )
+
+    def __init__(self, context: PartitionContext, state: PartitionState, log: GroupLog) -> None:
+        self._context = context
+        self._state = state
+        self._log = log
+        self._settings: Settings | None = None
+        self._rules: SegmentRules | None = None  # of `_settings`
+        self.next_trim_ns = 0
+        self.next_release_ns = 0
+        self.release_pending = False
+        """Whether records may have been removed since disk space was last reclaimed."""
+
+    def due_ms(self, settings: Settings) -> int | None:
+        """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
+        if settings is not self._settings:
+            self._settings, self._rules = settings, segment_rules(settings)
+        if self._rules is not None and isinstance(settings, TopicSettings):
+            return KafkaSegments(self._state, self._rules).retention_due_ms(settings)
+        return self._state.retention_due_ms(settings)
+
+    def trim(self, topic: Topic, now_ns: int, log_time_ms: int) -> list[list[Any]]:
+        """Return the TRIM commands to propose, if a retention check is due."""
+        if now_ns < self.next_trim_ns or topic.kind != "topic":
+            return []
+        self.next_trim_ns = now_ns + RETENTION_INTERVAL_MS * NS_PER_MS
+        return trim_commands(topic, self._state, log_time_ms)
+
+    def is_release_due(self, now_ns: int) -> bool:
+        return self.release_pending and now_ns >= self.next_release_ns
+
+    def postpone_release(self, now_ns: int) -> None:
+        self.next_release_ns = now_ns + RELEASE_INTERVAL_MS * NS_PER_MS
+
+    def release(self, group: Group, now_ns: int) -> None:
+        """Let storage reclaim the log entries that the state no longer refers to."""
+        self.postpone_release(now_ns)
+        self.release_pending = False
+        if self._context.features() >= LEVEL_5:  # older nodes cannot read rewritten batches
+            self._log.compact_entry = shrink_entry
+        group.release()
+
+
+def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list[list[Any]]:
+    """Build the commands that remove records beyond a topic's retention limits.
+
+    Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
+    """
+    start_offset = _retention_point(state, topic.settings, log_time_ms, 1)
+    commands: list[list[Any]] = [retention.trim(offset) for offset in trim_steps(state, start_offset)]
+    lost = _retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
+    for name, subscribed in state.topic_subscriptions.items() if commands else ():
+        first = subscribed.outbox.first_offset(lost)
+        if first < lost:
+            _logger.warning(
+                "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
+            )
+            commands[0] = retention.trim_dead_letters(commands[0][1], lost)
+            break
+    return commands
+
+
+def _retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
+    if (rules := segment_rules(settings)) is not None and isinstance(settings, TopicSettings):
+        return KafkaSegments(state, rules).retention_point(settings, log_time_ms, factor)
+    return state.retention_point(settings, log_time_ms, factor)
+
+
+def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
+    """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
+    offset, runs = state.start_offset, max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
+    for _ in range(TRIMS_MAX):
+        if offset >= start_offset:
+            return
+        offset = min(
+            [start_offset, *(shared.window.offset_after_runs(offset, runs) for shared in state.shared.values())]
+        )
+        yield offset

@@ -1,0 +1,201 @@
+"""Announcements: each node tells its peers its gateway addresses and the Raft groups that it has begun to lead.
+
+Clients that connect to leaders, such as Kafka's, need both from any node. The state is not replicated: a node
+sends all of it again after a reconnect. Nodes send nothing until one of them advertises an address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from cluster.catalogue.machine import Catalogue
+from cluster.model.features import LEVEL_6
+from cluster.placement.leader_lookup import Leader, LeaderTable
+from node.raft_groups.missing_listeners import MissingListener
+from plait.wire.errors import BadRequest
+from replication.group.driver import Group
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.peers import Peers
+from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "announce"
+"""Peer channel for announcements."""
+TIMEOUT_MS = 2_000
+RETRY_MS = 200
+LISTED_MS = 10_000
+"""How long a lost node stays in the list of brokers. librdkafka 2.16 hangs in `send_offsets_to_transaction` if its
+group coordinator leaves that list before it has looked up the new one.
+"""
+LEADERSHIPS_MAX = 2_000
+"""Maximum leaderships in one announcement, which must fit in a request header."""
+
+Address = tuple[str, int]
+
+
+@dataclass(slots=True)
+class _Outbox:
+    """What one peer has not acknowledged yet."""
+
+    groups: dict[int, None] = field(default_factory=dict)
+    due: bool = True
+    in_flight: bool = False
+
+
+class Announcements(Actor):
+    """Sends this node's announcements and records those of its peers."""
+
+    def __init__(
+        self, host: Host, peers: Peers, catalogue: Catalogue, group_of: Callable[[int], Group | None]
+    ) -> None:
+        """`group_of` returns a group's local replica."""
+        super().__init__(host, "announcements")
+        self.node_id = peers.identity.node_id
+        self.is_up = peers.is_up
+        self._peers = peers
+        self._catalogue = catalogue
+        self._group_of = group_of
+        self._addresses: dict[int, dict[str, Address]] = {self.node_id: {}}  # by node, by listener
+        self._current = {self.node_id}  # nodes that have announced since they last went down
+        self._led: dict[int, int] = {}  # term by group
+        self._leaders = LeaderTable()
+        self._outboxes: dict[int, _Outbox] = {}
+        self._missing: dict[str, MissingListener] = {}  # by this node's listener
+        self._listed_until_ns: dict[int, int] = {}  # by node that went down
+        self._starting = {self.node_id: True}  # by node: whether it has yet to open its listeners
+        peers.serve(CHANNEL, self._on_announcement)
+        peers.on_node.append(self._node_changed)
+
+    def advertise(self, listener: str, address: Address) -> None:
+        """Announce the address at which clients reach one of this node's listeners."""
+        self._addresses[self.node_id][listener] = address
+        self._missing[listener] = MissingListener(listener)
+        self._outboxes.clear()
+        self._schedule()
+
+    def listeners_opened(self) -> None:
+        """Announce that this node has opened all its listeners, so peers can warn about those it lacks."""
+        self._starting[self.node_id] = False
+        self._outboxes.clear()
+        self._schedule()
+
+    def address(self, node: int, listener: str) -> Address | None:
+        """Return a listener's address, or None if the node is down or has announced no such listener."""
+        return self._addresses[node].get(listener) if node in self._current else None
+
+    def recent_address(self, node: int, listener: str) -> Address | None:
+        """Like `address`, but also for a node that went down less than LISTED_MS ago."""
+        is_recent = self.host.clock.monotonic_ns() < self._listed_until_ns.get(node, 0)
+        return self.last_address(node, listener) if is_recent else self.address(node, listener)
+
+    def last_address(self, node: int, listener: str) -> Address | None:
+        """Like `address`, but also for a node that is down."""
+        return self._addresses.get(node, {}).get(listener)
+
+    def leader(self, group: int) -> Leader:
+        """Return a group's leader in the latest known term. Its node id is 0 if it is unknown or down."""
+        node = term = 0
+        own = self._group_of(group)
+        if own is not None and not own.failure:
+            node, term = own.leader_node, own.term
+            own.expedite_election()  # the client sends no request until it learns of a leader
+        announced = self._leaders.leader(group)
+        if announced is not None and (announced.term > term or (announced.term == term and not node)):
+            node, term = announced.node_id, announced.term
+        return Leader(node if self.is_up(node) else 0, term)
+
+    def on_leadership(self, group: Group, leads: bool) -> None:
+        if not leads:
+            self._led.pop(group.group, None)
+            return
+        self._led[group.group] = group.term
+        for outbox in self._outboxes.values():
+            outbox.groups[group.group] = None
+            outbox.due = True
+        self._schedule()
+
+    def forget(self, groups: tuple[int, ...]) -> None:
+        """Forget the Raft groups of a deleted topic."""
+        for group in groups:
+            self._leaders.forget(group)
+            self._led.pop(group, None)
+
+    def handle(self, messages: list[Any]) -> None:
+        """Send each peer what it lacks, with one announcement in flight per peer."""
+        self._check_listeners()
+        if self._catalogue.features < LEVEL_6:
+            self._schedule(TIMEOUT_MS)
+            return
+        for node in self._peers.nodes_up():
+            outbox = self._outboxes.get(node)
+            if outbox is None:
+                outbox = self._outboxes[node] = _Outbox(dict.fromkeys(self._led))
+            if outbox.due and not outbox.in_flight:
+                self._send(node, outbox)
+
+    def _check_listeners(self) -> None:
+        now_ms = self.host.clock.monotonic_ns() // 1_000_000
+        for listener, missing in self._missing.items():
+            names = [
+                f"{node.node_id} ({node.name})"
+                for node in self._catalogue.nodes()
+                if self._has_started(node.node_id) and not self.address(node.node_id, listener)
+            ]
+            if wait_ms := missing.update(names, now_ms):
+                self._schedule(wait_ms)
+
+    def _has_started(self, node: int) -> bool:
+        """Return whether a node is up and past opening its listeners. Early versions announce nothing."""
+        if node in self._current:
+            return self.is_up(node) and not self._starting.get(node)
+        return self.is_up(node) and self._catalogue.features < LEVEL_6
+
+    def _send(self, node: int, outbox: _Outbox) -> None:
+        groups = list(islice(outbox.groups, LEADERSHIPS_MAX))
+        for group in groups:
+            del outbox.groups[group]
+        outbox.due, outbox.in_flight = bool(outbox.groups), True
+        addresses = [[name, *address] for name, address in self._addresses[self.node_id].items()]
+        leaderships = [[group, self._led[group]] for group in groups if group in self._led]
+        head = [addresses, leaderships, node not in self._current, self._starting[self.node_id]]
+        self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
+
+    def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:
+        outbox.in_flight = False
+        if done.error is not None:
+            self._outboxes.pop(node, None)
+            self._schedule(RETRY_MS)
+        elif outbox.due:
+            self._schedule()
+
+    def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        match head:
+            case [list(addresses), list(leaderships), bool(wants_everything), *rest]:
+                self._starting[node] = rest[:1] == [True]
+                self._addresses[node] = {name: (host, port) for name, host, port in addresses}
+                self._current.add(node)
+                for group, term in leaderships:
+                    if not self._catalogue.group_is_deleted(group):
+                        self._leaders.confirm(group, node, term)
+                if wants_everything:
+                    self._outboxes.pop(node, None)
+                self._schedule()
+                return resolved(([], ()))
+        raise BadRequest(f"unknown announcement {head!r:.60} on channel {CHANNEL}")
+
+    def _node_changed(self, node: int, up: bool) -> None:
+        """Start over with a peer that went down or came up, since it may have restarted with other addresses."""
+        self._outboxes.pop(node, None)
+        if not up and node in self._current:
+            self._current.remove(node)
+            self._listed_until_ns[node] = self.host.clock.monotonic_ns() + LISTED_MS * 1_000_000
+        self._schedule()
+
+    def _schedule(self, wait_ms: int = 0) -> None:
+        when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
+        if any(self._addresses.values()) and (self.alarm_ns is None or when_ns < self.alarm_ns):
+            self.host.alarm(when_ns, self, None)

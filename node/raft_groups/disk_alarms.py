@@ -1,0 +1,142 @@
+"""Disk alarms: each node reports its disk pressure to every peer, and again after a reconnect.
+
+A node that is low on space gives up its leaderships (node/raft_groups/preferred_leader.py). A partition blocks
+publishes while no majority of its replicas has space (cluster/admission/partition.py). A node whose disk hangs
+withdraws from replication (`Peers.set_withdrawn`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import structlog
+
+from cluster.admission.disk_pressure import DiskPressure, at_least
+from cluster.admission.limits import NodePressure, Storage
+from plait.wire.errors import BadRequest
+from replication.group.driver import Group
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.peers import Peers
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "space"
+"""Peer channel for disk pressure reports."""
+REPORT_TIMEOUT_MS = 1_000
+"""Timeout and retry interval of a disk pressure report."""
+WITHDRAWN = "withdrawn"
+"""Follows the level in a report. Older nodes refuse it, and elect other leaders after their usual timeouts."""
+
+_logger = structlog.get_logger("plait.node")
+
+
+class DiskAlarms:
+    """Broadcasts this node's disk pressure and records that of its peers."""
+
+    def __init__(self, peers: Peers, pressure: NodePressure, changed: Callable[[], None]) -> None:
+        """`changed` is called when the disk pressure level of any node changes."""
+        self._peers = peers
+        self._pressure = pressure
+        self._changed = changed
+        self._local = DiskPressure()
+        self._acknowledged: dict[int, list[str]] = {}
+        """The report that each peer last acknowledged."""
+        self._sent_ns: dict[int, int] = {}
+        """Send time of the unacknowledged report to each peer."""
+        peers.serve(CHANNEL, self._on_report)
+        peers.on_node.append(self._node_changed)
+
+    @property
+    def is_low(self) -> bool:
+        return self._local.level != "none"
+
+    def has_space(self, node: int) -> bool:
+        return node not in self._pressure.peer_disk_pressure
+
+    def update(self, now_ns: int, storage: Storage, hung: bool = False, backlogged: bool = False) -> None:
+        """Record the local disk's state and report it to peers that are out of date. Called periodically."""
+        peers = self._peers
+        peers.drops_entries = backlogged
+        if (hung and self._others_can_serve()) != peers.has_withdrawn:
+            peers.set_withdrawn(peers.identity.node_id, not peers.has_withdrawn)
+            _logger.warning("withdrew from replication" if peers.has_withdrawn else "rejoined replication")
+        if self._local.update(now_ns, storage):
+            _logger.info("disk space of this node changed", space=self._local.level)
+            self._changed()
+        if self._pressure.peer_disk_pressure:
+            self._forget_removed()
+        report: list[str] = [self._local.level, WITHDRAWN] if peers.has_withdrawn else [self._local.level]
+        for node in peers.nodes_up():
+            sent_ns = self._sent_ns.get(node)
+            due = sent_ns is None or now_ns - sent_ns >= REPORT_TIMEOUT_MS * NS_PER_MS
+            if due and self._acknowledged.get(node) != report:
+                self._report(node, now_ns, report)
+
+    def _others_can_serve(self) -> bool:
+        """Return whether a majority of the nodes remains without this one. If not, withdrawing helps no client.
+
+        Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
+        """
+        peers = self._peers
+        own = peers.identity.node_id
+        others = [
+            node
+            for node in peers.nodes_up()
+            if node not in peers.withdrawn or (peers.has_withdrawn and node > own)
+        ]
+        return 2 * len(others) > len(peers.nodes_known()) + 1
+
+    def _forget_removed(self) -> None:
+        known = self._peers.nodes_known()
+        for node in [node for node in self._pressure.peer_disk_pressure if node not in known]:
+            del self._pressure.peer_disk_pressure[node]
+            self._changed()
+
+    def _report(self, node: int, now_ns: int, report: list[str]) -> None:
+        self._sent_ns[node] = now_ns
+        self._acknowledged.pop(node, None)  # the peer may get the report even if its response is lost
+        pending = self._peers.call(node, CHANNEL, report, timeout_ms=REPORT_TIMEOUT_MS)
+        pending.then(partial(self._on_acknowledged, node, report))
+
+    def _on_acknowledged(self, node: int, report: list[str], done: Promise[ReceivedResponse]) -> None:
+        if done.error is None:  # otherwise `update` sends the report again
+            self._acknowledged[node] = report
+            self._sent_ns.pop(node, None)
+
+    def _on_report(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        before = self._pressure.peer_disk_pressure.get(node, "none")
+        withdrawn = head[1:] == [WITHDRAWN]
+        match head[:1] if withdrawn else head:
+            case ["none"]:
+                self._pressure.peer_disk_pressure.pop(node, None)
+            case ["low" | "critical" as level]:
+                self._pressure.peer_disk_pressure[node] = level
+            case _:
+                raise BadRequest(f"unknown disk pressure level {head!r:.60} on channel {CHANNEL}")
+        if head[0] != before:
+            _logger.info("disk space of a node changed", node=node, space=head[0])
+            self._changed()
+        if withdrawn != (node in self._peers.withdrawn):
+            _logger.warning("disk of a node is hung" if withdrawn else "node rejoined replication", node=node)
+            self._peers.set_withdrawn(node, withdrawn)
+            self._changed()
+        return resolved(([], ()))
+
+    def _node_changed(self, node: int, up: bool) -> None:
+        """Resend this node's disk pressure to a peer that went down or came up, since it may have restarted."""
+        self._acknowledged.pop(node, None)
+        self._sent_ns.pop(node, None)
+
+
+def quorum_disk_pressure(group: Group, pressure: NodePressure) -> Storage:
+    """Return "critical" or "low" if every possible quorum includes a disk at least that full, otherwise "none"."""
+    own = group.membership.members().get(group.replica, 0)
+
+    def storage(node: int) -> Storage:
+        return pressure.storage if node == own else pressure.peer_disk_pressure.get(node, "none")
+
+    if not group.has_quorum(lambda node: not at_least(storage(node), "critical")):
+        return "critical"
+    return "none" if group.has_quorum(lambda node: not at_least(storage(node), "low")) else "low"

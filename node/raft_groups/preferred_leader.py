@@ -1,0 +1,161 @@
+"""Leader balancing: transfer leaderships that belong on another node.
+
+A group moves back to its preferred leader once that node is up. The catalogue moves away from a node that is
+draining or leaving. A node that is low on disk space transfers all its leaderships immediately; publishes wait for
+the transfer (cluster/admission/partition.py), so producers see only a delay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from node.raft_groups.controlled_shutdown import choose_successor
+from replication.group.driver import Group
+from replication.runtime.actor import Actor, Host
+
+BALANCE_DELAY_MS = 500
+"""Delay before rebalancing after a change, which lets a newly started node settle."""
+BALANCE_INTERVAL_MS = 500
+"""Initial interval between rounds of leadership transfers."""
+LOW_DISK_INTERVAL_MS = 50
+"""Initial interval between transfer rounds while this node is low on disk space."""
+BACKOFF_MAX_MS = 16_000
+"""Maximum backoff between transfer rounds."""
+TRANSFERS = 64
+"""Maximum leadership transfers per round."""
+
+
+class LeaderBalancer(Actor):
+    """Moves Raft leaderships to their preferred nodes, and off this node when its disk is nearly full."""
+
+    def __init__(
+        self,
+        host: Host,
+        catalogue: Catalogue,
+        node_id: int,
+        may_lead: Callable[[int], bool],
+        leaving: dict[int, None],
+        *,
+        use_preferred: bool,
+    ) -> None:
+        """`may_lead` returns whether a peer can take over leadership now.
+
+        The balancer fills `leaving` with the groups it will transfer for lack of disk space. `use_preferred`
+        enables transfers to preferred leaders.
+        """
+        super().__init__(host, "leading")
+        self._catalogue = catalogue
+        self._node_id = node_id
+        self._may_lead = may_lead
+        self._use_preferred = use_preferred
+        self._leaving = leaving
+        self._low_disk = False
+        self._offers: dict[int, int] = {}  # transfers offered, by node
+        self._misplaced = 0  # misplaced leaderships in the previous round
+        self._led: dict[int, Group] = {}
+        self._gained: dict[int, Group] | None = None
+        """The leaderships gained since the last round, or None if the next round must check all."""
+        self._pause_ms = BALANCE_INTERVAL_MS
+
+    def on_leadership(self, group: Group, leads: bool) -> None:
+        if leads:
+            self._led[group.group] = group
+            if self._gained is not None:
+                self._gained[group.group] = group
+            self._schedule_round()
+        else:
+            if self._gained is not None:
+                self._gained.pop(group.group, None)
+            self._led.pop(group.group, None)
+            self._leaving.pop(group.group, None)
+
+    def reconcile(self) -> None:
+        """Schedule a balancing round after nodes or assignments have changed."""
+        self._gained = None
+        self._schedule_round()
+
+    def _schedule_round(self) -> None:
+        self._update_leaving()
+        self._pause_ms = LOW_DISK_INTERVAL_MS if self._low_disk else BALANCE_INTERVAL_MS
+        self._schedule_in(0 if self._low_disk else BALANCE_DELAY_MS)
+
+    def on_disk_alarm(self, low_disk: bool) -> None:
+        """Rebalance after any node's disk alarm changes. `low_disk` is this node's state."""
+        self._low_disk = low_disk
+        self.reconcile()
+
+    def stop(self) -> None:
+        """Stop balancing. Controlled shutdown transfers the remaining leaderships."""
+        super().stop()
+        self._leaving.clear()
+
+    def handle(self, messages: list[Any]) -> None:
+        """Run one round of leadership transfers."""
+        self._update_leaving()
+        groups = self._led if self._gained is None else self._gained
+        misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group))]
+        self._gained = None if misplaced or self._low_disk else {}
+        for group, replica in misplaced[:TRANSFERS]:
+            group.transfer(replica)  # the next round retries a failure
+        if misplaced or self._leaving:
+            self._schedule_in(self._pause_ms)
+            if not self._low_disk or len(misplaced) >= self._misplaced:
+                self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
+        self._misplaced = len(misplaced)
+
+    def _update_leaving(self) -> None:
+        """While disk space is low, list the groups that another node could lead, possibly after catching up."""
+        self._leaving.clear()
+        if self._low_disk and not self.stopped:
+            eligible = [number for number, group in self._led.items() if self._has_candidate(group)]
+            self._leaving.update(dict.fromkeys(eligible))
+
+    def _has_candidate(self, group: Group) -> bool:
+        """Return whether the group has a voter on another node that can take over leadership."""
+        voters = group.membership.voters
+        return any(node != self._node_id and self._may_lead(node) for node in voters.values())
+
+    def _successor(self, group: Group) -> int:
+        """Return the replica to transfer leadership to, or 0 to keep it."""
+        if self._low_disk:
+            successor = choose_successor(group, self._may_lead, self._offers)
+            if successor is None or not successor.caught_up:
+                return 0  # keep leading until a follower has caught up
+            self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
+            return successor.replica
+        return self._preferred(group) if self._use_preferred else 0
+
+    def _preferred(self, group: Group) -> int:
+        """Return the replica on the group's preferred node, or 0 if a transfer is unnecessary or impossible."""
+        if group.group == METADATA_GROUP:
+            return self._catalogue_successor(group)
+        assignment = self._catalogue.assignment(group.group)
+        if (
+            assignment is None
+            or assignment.preferred == self._node_id
+            or not self._is_active(assignment.preferred)
+        ):
+            return 0
+        replica = next(each.replica for each in assignment.target if each.node == assignment.preferred)
+        return replica if replica in group.membership.voters else 0
+
+    def _catalogue_successor(self, group: Group) -> int:
+        """Return a replica to take over the catalogue if this node is draining or leaving, otherwise 0."""
+        own = self._catalogue.node(self._node_id)
+        if own is None or own.state == "active":
+            return 0
+        successor = choose_successor(group, self._is_active, self._offers)
+        return successor.replica if successor is not None else 0
+
+    def _is_active(self, number: int) -> bool:
+        """Return whether a peer is in the active state and can take over leadership."""
+        node = self._catalogue.node(number)
+        return node is not None and node.state == "active" and self._may_lead(number)
+
+    def _schedule_in(self, wait_ms: int) -> None:
+        when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
+        sooner = self.alarm_ns is None or (self._low_disk and when_ns < self.alarm_ns)
+        if self._led and sooner and not self.stopped:
+            self.host.alarm(when_ns, self, None)

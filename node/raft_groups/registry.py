@@ -1,0 +1,186 @@
+"""Open, close and delete this node's Raft groups and their logs.
+
+Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An initial
+replica's log id is the group id, which entries also carry on the wire, so they are written as received. Later
+replicas have other log ids and re-encode their entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+import structlog
+
+from cluster.catalogue.machine import METADATA_GROUP
+from cluster.placement.assignment import INITIAL_REPLICAS_MAX, Assignment, Replica
+from node.raft_groups.command_replica import CommandReplica
+from node.raft_groups.leadership_log import LeadershipLog
+from replication.group.driver import Group
+from replication.machine.interface import StateMachine
+from replication.peers.peers import Peers
+from replication.raft.membership import Membership
+from replication.raft.settings import RaftSettings
+from replication.runtime.actor import Host
+from replication.runtime.environment import Environment
+from replication.snapshots.receiver import SnapshotTransfers
+from replication.snapshots.throttle import Throttle
+from replication.storage.log import GroupLog
+from replication.storage.store import Store
+
+INITIAL_REPLICA = 0
+"""Placeholder id for the replica that this node was assigned when the group was created."""
+_logger = structlog.get_logger("plait.node")
+
+GROUP_BITS = 40
+"""Low bits of a log id that hold the group id. The high bits hold the replica id, or 0 for an initial replica."""
+
+
+class Machine(StateMachine, Protocol):
+    """A state machine that keeps a reference to its Raft group."""
+
+    def driven_by(self, group: Group) -> None:
+        """Receive the Raft group. Called before any other method."""
+
+
+class GroupRegistry:
+    """Owns this node's Raft groups and connects them to storage and the peer links."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        host: Host,
+        store: Store,
+        node_id: int,
+        settings: RaftSettings,
+        peers: Peers,
+        move_bytes_per_s: Callable[[], int | None] = lambda: None,
+    ) -> None:
+        """`move_bytes_per_s` returns the rate limit for copying data to new replicas, or None for no limit."""
+        self.node_id = node_id
+        self._environment = environment
+        self._host = host
+        self._store = store
+        self._settings = settings
+        self._peers = peers
+        self.throttle = Throttle(environment.clock, move_bytes_per_s)
+        self.snapshots = SnapshotTransfers(
+            environment,
+            peers,
+            self._log_in_use,
+            _group_of,
+            throttle=self.throttle,
+            is_throttled=self._is_throttled,
+        )
+        self._in_use: dict[int, int] = {}  # log id of the open replica, by group
+        self._replicas: dict[int, tuple[int, ...]] = {}  # replicas with a local log, by group
+        for group, replica in self.stored_replicas():
+            self._replicas[group] = (*self.replicas_of(group), replica)
+        self.opened: dict[int, Group] = {}
+        """The open replicas, by group id."""
+        self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
+
+    def stored_replicas(self) -> list[tuple[int, int]]:
+        """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""
+        return sorted(split_log_id(log) for log in self._store.groups())
+
+    def log_of(self, group: int, replica: int) -> GroupLog:
+        """Return a replica's log, creating it if needed (the node may have crashed just after the assignment)."""
+        number = _log_id(group, replica)
+        if self._store.has(number):
+            return self._store.log(number)
+        self._replicas[group] = (*self.replicas_of(group), split_log_id(number)[1])
+        return self._store.create(number)
+
+    def replicas_of(self, group: int) -> list[int]:
+        """Return the ids of a Raft group's replicas on this disk. An original replica reports INITIAL_REPLICA."""
+        return list(self._replicas.get(group, ()))
+
+    async def open(
+        self, group: int, replica: int, machine: Machine, members: Membership | None, *, eager: bool
+    ) -> None:
+        """Recover a replica from its log and start Raft.
+
+        `members` is the initial membership, or None for a replica added later. An `eager` replica tries to become
+        the leader if there is none.
+        """
+        environment = self._environment
+        opened = Group(
+            self._host,
+            group,
+            replica,
+            self.log_of(group, replica),
+            machine,
+            environment.tasks,
+            environment.random,
+            self._peers,
+            self.snapshots,
+            self._settings,
+            self.leadership_log.on_role_change,
+            self.throttle,
+            essential=isinstance(machine, CommandReplica),
+        )
+        machine.driven_by(opened)
+        self._in_use[group] = _log_id(group, replica)
+        self.opened[group] = opened
+        await opened.open(members, eager=eager)
+        if not opened.stopped:
+            self._peers.add(opened)
+
+    def unregister(self, group: int) -> None:
+        """Stop routing Raft messages to a group's local replica, but keep its data on disk."""
+        self._peers.remove(group)
+        self._in_use.pop(group, None)
+        self.opened.pop(group, None)
+        self.leadership_log.forget(group)
+
+    def drop(self, group: int, replica: int) -> None:
+        """Unregister a replica and delete its data. `replica` may be INITIAL_REPLICA."""
+        number = _log_id(group, replica)
+        if self._in_use.get(group) == number:
+            self.unregister(group)
+        if others := tuple(each for each in self._replicas.pop(group, ()) if each != split_log_id(number)[1]):
+            self._replicas[group] = others
+        if self._store.has(number):  # there is no log if the topic was deleted before it was opened
+            self._store.delete(number, partial(_on_dropped, group))
+
+    def _is_throttled(self, group: int, node: int) -> bool:
+        """Return whether replication of `group` to `node` is throttled because that replica is new."""
+        opened = self.opened.get(group)
+        if opened is None:
+            return False
+        return any(
+            on == node and opened.is_throttled(replica) for replica, on in opened.membership.members().items()
+        )
+
+    def _log_in_use(self, group: int) -> GroupLog | None:
+        number = self._in_use.get(group)
+        return self._store.log(number) if number is not None and self._store.has(number) else None
+
+
+def initial_membership(assignment: Assignment, replica: Replica) -> Membership | None:
+    """Return a group's initial membership, or None for a later replica, which learns it from the leader."""
+    if not assignment.is_initial(replica.replica):
+        return None
+    voters = {each.replica: each.node for each in assignment.initial if each.votes}
+    learners = {each.replica: each.node for each in assignment.initial if not each.votes}
+    return Membership(voters, learners)
+
+
+def _log_id(group: int, replica: int) -> int:
+    return group if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX else replica << GROUP_BITS | group
+
+
+def split_log_id(log: int) -> tuple[int, int]:
+    """Return the Raft group and the replica id of a log. An original replica reports INITIAL_REPLICA."""
+    return log & ((1 << GROUP_BITS) - 1), log >> GROUP_BITS
+
+
+def _group_of(log: GroupLog) -> int:
+    return split_log_id(log.group)[0]
+
+
+def _on_dropped(group: int, error: Exception | None) -> None:
+    if error is not None:
+        _logger.error("group's data could not be deleted", group=group, error=str(error))

@@ -1,0 +1,1 @@
+"""The IDs of Redis stream entries."""

@@ -1,0 +1,110 @@
+"""The index of strings: a hash table whose buckets are immutable, encoded maps.
+
+A key takes little more than its name and 20 bytes. A snapshot is a copy of the bucket list, and a bucket's number
+is a scan cursor that stays valid through changes and on every replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from hashlib import blake2b
+from typing import Any
+
+from msgspec import Raw, Struct, msgpack
+
+from node.redis_strings.operations import Value
+
+BUCKETS = 1 << 16
+_decode = msgpack.Decoder(dict[str, Value]).decode
+_split = msgpack.Decoder(dict[str, Raw]).decode
+_decode_value = msgpack.Decoder(Value).decode
+_encode = msgpack.Encoder().encode
+
+
+class StringIndex(Struct, array_like=True):
+    """Holds expired values too, until they are removed."""
+
+    buckets: dict[int, bytes] = {}
+    earliest_ms: dict[int, int] = {}
+    """By bucket, a time that no deadline in it precedes."""
+    counts: dict[int, int] = {}
+    """The number of strings by Redis database."""
+    size_bytes: int = 0
+    """The size of all values."""
+
+    def copy(self) -> StringIndex:
+        return StringIndex(dict(self.buckets), dict(self.earliest_ms), dict(self.counts), self.size_bytes)
+
+    def get(self, name: str) -> Value | None:
+        bucket = self.buckets.get(bucket_of(name), b"")
+        found = _split(bucket).get(name) if bucket and name.encode() in bucket else None
+        return None if found is None else _decode_value(found)
+
+    def put(self, name: str, value: Value | None) -> Value | None:
+        """Store or remove a value, and return the previous one."""
+        number = bucket_of(name)
+        values: dict[str, Any] = _split(self.buckets[number]) if number in self.buckets else {}
+        previous = _decode_value(values.pop(name)) if name in values else None
+        if value is not None:
+            values[name] = value
+            if (deadline_ms := value.deadline_ms) is not None:
+                self.earliest_ms[number] = min(deadline_ms, self.earliest_ms.get(number, deadline_ms))
+        self._count(name, previous, value)
+        self._store(number, values)
+        return previous
+
+    def expire(self, number: int, now_ms: int) -> list[Value]:
+        """Remove and return the expired values of a bucket."""
+        values = self.bucket(number)
+        expired = {name: value for name, value in values.items() if is_expired(value, now_ms)}
+        for name in expired:
+            self._count(name, values.pop(name), None)
+        self.earliest_ms.pop(number, None)
+        if deadlines := [each.deadline_ms for each in values.values() if each.deadline_ms is not None]:
+            self.earliest_ms[number] = min(deadlines)
+        self._store(number, values)
+        return list(expired.values())
+
+    def shift_deadlines(self, shift: Callable[[int], int]) -> None:
+        for number in list(self.earliest_ms):
+            values = self.bucket(number)
+            for value in values.values():
+                if value.deadline_ms is not None:
+                    value.deadline_ms = shift(value.deadline_ms)
+                    self.earliest_ms[number] = min(value.deadline_ms, self.earliest_ms[number])
+            self._store(number, values)
+
+    def bucket(self, number: int) -> dict[str, Value]:
+        bucket = self.buckets.get(number)
+        return {} if bucket is None else _decode(bucket)
+
+    def scan(self, first: int) -> Iterator[tuple[int, dict[str, Value]]]:
+        """Iterate over the buckets that are in use, from number `first`."""
+        return ((number, self.bucket(number)) for number in filter(self.buckets.get, range(first, BUCKETS)))
+
+    def _count(self, name: str, previous: Value | None, value: Value | None) -> None:
+        self.size_bytes += len(value or ()) - len(previous or ())
+        if change := (value is not None) - (previous is not None):
+            database = database_of(name)
+            self.counts[database] = self.counts.get(database, 0) + change
+
+    def _store(self, number: int, values: dict[str, Any]) -> None:
+        if values:
+            self.buckets[number] = bytes(memoryview(_encode(values)))  # the encoder's result has spare capacity
+        else:
+            self.buckets.pop(number, None)
+            self.earliest_ms.pop(number, None)
+
+
+def is_expired(value: Value, now_ms: int) -> bool:
+    return value.deadline_ms is not None and value.deadline_ms <= now_ms
+
+
+def database_of(name: str) -> int:
+    """Return the number in the suffix `%db<number>`, which the Redis gateway adds outside database 0."""
+    _, found, number = name.rpartition("%db")
+    return int(number) if found and len(number) <= 2 and number.isascii() and number.isdigit() else 0
+
+
+def bucket_of(name: str) -> int:
+    return int.from_bytes(blake2b(name.encode(), digest_size=2).digest())

@@ -1,0 +1,236 @@
+"""A replica of the strings' Raft group: admits and proposes writes, loads values, and removes expired strings."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import islice
+from math import inf
+from typing import Any
+
+from cluster.admission.limits import NodePressure
+from cluster.admission.partition import NODE_RETRY_MS, STORAGE_FULL_RETRY_MS
+from cluster.catalogue.redis_keys import STRINGS_TOPIC
+from node.clock.cluster_clock import ClockStatus
+from node.raft_groups.command_replica import CommandReplica
+from node.raft_groups.disk_alarms import quorum_disk_pressure
+from node.redis_strings.index import is_expired
+from node.redis_strings.operations import Command, Operation, Outcomes, Value, encode_command
+from node.redis_strings.state import KIND_STRING_COMMAND, KIND_VALUE, TIME, StringState, offsets_of
+from plait.wire.errors import Overloaded, PlaitError, StorageFull, Unavailable
+from replication.group.driver import Group
+from replication.machine.interface import Entry, Proposal, Range, RoleChange
+from replication.runtime.actor import Actor, ActorTasks, Host
+from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.promise import Promise, rejected
+from replication.storage.log import GroupLog
+
+SWEEP_MS = 1_000
+SWEEP_MS_MAX = 60_000
+"""The shortest and the longest wait for the next sweep. The latter bounds the effect of a change of the clock."""
+SWEEP_BUCKETS = 256
+READ_VALUES = 128
+READ_OFFSETS = 1_024
+READ_GAP_OFFSETS = 32
+"""One disk read takes up to this many values, within this many offsets, with gaps up to this size."""
+RELEASE_SHARE = 16
+"""Storage learns of dead values once they are this fraction of the live ones, or else at its next flush."""
+
+
+class StringReplica(CommandReplica):
+    def __init__(
+        self,
+        host: Host,
+        tasks: Tasks,
+        log: GroupLog,
+        pressure: NodePressure,
+        refusal: Callable[[str, Group | None], PlaitError],
+        on_role_change: Callable[[], None],
+        clock_status: ClockStatus,
+    ) -> None:
+        self.state = StringState()
+        super().__init__(host, STRINGS_TOPIC, self.state, refusal, on_role_change)
+        self._tasks = ActorTasks(self, tasks)
+        self._log = log
+        self._pressure = pressure
+        self.clock_status = clock_status
+        self._next_offset = 0  # after the values that this leader has proposed
+        self._sweeper = _Sweeper(self)
+
+    def write(self, parts: Sequence[Buffer], grows: bool) -> Promise[Outcomes]:
+        """Replicate the result of `encode_command`."""
+        if self.ready and grows and (refusal := self._shortage()):
+            refused, reason = self._pressure.refused, refusal.reason
+            refused[reason] = refused.get(reason, 0) + 1
+            return rejected(refusal)
+        return self._loaded(self.submit(parts))
+
+    def read(self, operations: Sequence[Operation]) -> Promise[Outcomes]:
+        return self._loaded(self.when_current(lambda: self.state.read(operations, self.now_ms)))
+
+    def scan(self, first_bucket: int, count: int) -> tuple[int, list[str]]:
+        """Return the next bucket or 0, and at least `count` names unless the scan ends."""
+        names: list[str] = []
+        now_ms = self.now_ms
+        for number, values in self.state.index.scan(first_bucket):
+            if count <= 0:
+                return number, names
+            count -= len(values)
+            names += [name for name, value in values.items() if not is_expired(value, now_ms)]
+        return 0, names
+
+    @property
+    def now_ms(self) -> int:
+        return max(self.host.clock.wall_ms(), self.state.log_time_ms)
+
+    def rewind_if_ahead(self) -> None:
+        wall_ms = self.host.clock.wall_ms()
+        if self.ready and self.clock_status.must_rewind(self.state.log_time_ms, wall_ms):
+            self.submit(encode_command(Command(None, rewind_to_ms=wall_ms))).then(lambda _: self._sweeper.replan())
+
+    def close(self) -> None:
+        self.stop()
+        self._sweeper.stop()
+        self.ready = False
+        if self.group is not None:
+            self.group.stop()
+        self.settled.set()
+        self._on_role_change()
+
+    # CommandReplica
+
+    def role_changed(self, change: RoleChange) -> None:
+        if change.ready and not self.ready:
+            self._next_offset = max(self.state.next_offset, self._log.last_offset)
+        super().role_changed(change)
+        self._sweeper.schedule()
+
+    def live_entries(self) -> Sequence[Range]:
+        return self.state.live_entries()
+
+    def _proposals(self, command: Any) -> list[Proposal]:
+        head, *values = command
+        proposals = []
+        for value in values:  # a refused proposal leaves a gap in the offsets
+            proposals.append(Proposal(KIND_VALUE, self._next_offset, offsets_of(len(value)), value))
+            self._next_offset += offsets_of(len(value))
+        return [*proposals, Proposal(KIND_STRING_COMMAND, self._next_offset, 0, TIME.pack(self.now_ms) + head)]
+
+    def _apply(self, entry: Entry) -> Any:
+        if entry.kind == KIND_VALUE:
+            return self.state.apply_value(entry.base_offset, entry.record_count)
+        outcomes = super()._apply(entry)
+        self._sweeper.schedule()
+        return outcomes
+
+    def _shortage(self) -> PlaitError | None:
+        assert self.group is not None, "the replica leads"
+        pressure = self._pressure
+        is_short = pressure.storage != "none" or pressure.peer_disk_pressure
+        if is_short and quorum_disk_pressure(self.group, pressure) != "none":
+            return StorageFull(
+                "the disks that hold the strings are nearly full; nothing was stored: delete data or add space",
+                reason="storage_full",
+                retry_after_ms=STORAGE_FULL_RETRY_MS,
+            )
+        if pressure.storage == "none" and pressure.memory_percent < 100:
+            return None
+        reason = "memory" if pressure.storage == "none" else "storage_busy"
+        return Overloaded(
+            f"the node that leads the strings is short of {'memory' if reason == 'memory' else 'disk capacity'}; "
+            "nothing was stored; try again",
+            reason=reason,
+            retry_after_ms=NODE_RETRY_MS,
+        )
+
+    def _loaded(self, source: Promise[Outcomes]) -> Promise[Outcomes]:
+        """Return a promise of the same outcomes, with the values that are in the log."""
+        promise: Promise[Outcomes] = Promise()
+
+        def on_done(_: Promise[Outcomes]) -> None:
+            items = source.result().items if source.error is None else []
+            if values := [value for each in items for value in each.values if value and value.offset]:
+                self._tasks.spawn(f"{self.name}/load", self._load, values, source, promise)
+            else:
+                promise.complete_from(source)
+
+        source.then(on_done)
+        return promise
+
+    async def _load(self, values: list[Value], source: Promise[Outcomes], promise: Promise[Outcomes]) -> None:
+        waiting = deque(sorted(values, key=lambda each: each.offset))
+        try:
+            while waiting:
+                entries = await self._log.read_from_offset(waiting[0].offset, _read_bytes(waiting))
+                found = {each.base_offset: each.payload for each in entries}
+                if waiting[0].offset not in found:
+                    raise Unavailable("a string was replaced while it was read; try again")
+                while waiting and waiting[0].offset in found:
+                    value = waiting.popleft()
+                    value.data, value.size_bytes, value.offset = bytes(found[value.offset]), 0, 0
+        except PlaitError as error:
+            promise.reject(error)
+        promise.complete_from(source)
+
+
+def _read_bytes(values: Iterable[Value]) -> int:
+    """Estimate the size of the log from the first value to the last of those that follow it closely."""
+    first, *others = islice(values, READ_VALUES)
+    end = first.offset + offsets_of(first.size_bytes)
+    for each in others:
+        if each.offset - end > READ_GAP_OFFSETS or each.offset - first.offset > READ_OFFSETS:
+            break
+        end = each.offset + offsets_of(each.size_bytes)
+    return (end - first.offset) * first.size_bytes // offsets_of(first.size_bytes)
+
+
+class _Sweeper(Actor):
+    """Has the leader remove expired strings, and tells each replica's storage which values are dead."""
+
+    def __init__(self, replica: StringReplica) -> None:
+        super().__init__(replica.host, f"{replica.name}/sweeper")
+        self._replica = replica
+        self._planned_ms: float = inf
+        self._is_sweeping = False
+
+    def schedule(self) -> None:
+        state = self._replica.state
+        due_ms = min(state.due_ms, state.unpin_ms) if self._replica.ready else inf
+        if state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
+            due_ms = 0
+        if due_ms < self._planned_ms and not (self._is_sweeping or self.stopped):
+            wait_ms = int(min(max(due_ms - self._replica.now_ms, SWEEP_MS), SWEEP_MS_MAX))
+            deadline_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
+            self._planned_ms = due_ms
+            self.host.alarm(min(deadline_ns, self.alarm_ns or deadline_ns), self, None)
+
+    def replan(self) -> None:
+        self._planned_ms = inf
+        self.schedule()
+
+    def handle(self, messages: list[Any]) -> None:
+        replica, state, now_ms = self._replica, self._replica.state, self._replica.now_ms
+        self._planned_ms = inf
+        if replica.group is not None and state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
+            state.freed_bytes = 0
+            replica.group.release()
+        due_ms = min(state.due_ms, state.unpin_ms)
+        if replica.ready and due_ms <= now_ms and not self._is_in_grace(int(due_ms)):
+            self._is_sweeping = True
+            replica._tasks.spawn(self.name, self._sweep, now_ms)
+        self.schedule()
+
+    def _is_in_grace(self, due_ms: int) -> bool:
+        """Strings that a jump of the clock has expired stay hidden, so that a correction brings them back."""
+        return self.host.clock.monotonic_ns() < self._replica.clock_status.keeps_until_ns(due_ms)
+
+    async def _sweep(self, now_ms: int) -> None:
+        replica, state = self._replica, self._replica.state
+        due = iter([number for number, earliest_ms in state.index.earliest_ms.items() if earliest_ms <= now_ms])
+        with suppress(PlaitError):  # the next sweep, or the next leader, tries again
+            while (buckets := list(islice(due, SWEEP_BUCKETS))) or state.unpin_ms <= now_ms:
+                await replica.submit(encode_command(Command(None, expired_buckets=buckets))).wait()
+        state.due_ms = min(state.index.earliest_ms.values(), default=inf)
+        self._is_sweeping = False
+        self.schedule()

@@ -1,0 +1,283 @@
+"""The replicated state of strings.
+
+A large value stays in its log entry, which takes one offset per KiB so that the segment cleaner's estimates follow
+the size. When the value is replaced, deleted or expired, its offsets stop being live and storage reclaims it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from functools import partial
+from io import BytesIO
+from itertools import islice
+from math import inf
+from struct import Struct
+
+from msgspec import msgpack, structs
+
+from cluster.model.redis_key_commands import conditions_hold, new_deadline, stored_deadline
+from cluster.model.time_shift import TimeShift
+from node.redis_strings import numbers
+from node.redis_strings.index import StringIndex, is_expired
+from node.redis_strings.operations import (
+    NAMES_MAX,
+    PAGE_BYTES,
+    READS,
+    REPLY_BYTES_MAX,
+    Command,
+    Operation,
+    Outcome,
+    Outcomes,
+    Value,
+)
+from node.state.redis.request_results import RequestResults
+from node.structures.int_codec import pack, unpack
+from node.structures.ranges import Range, Ranges, RangeSet
+from plait.wire.errors import OutcomeUnknown
+from replication.machine.interface import NewerVersion, RestoreCallback, Steps
+
+KIND_VALUE = 3
+KIND_STRING_COMMAND = 4
+"""The leader's time, and a `Command`."""
+TIME = Struct("<q")
+SNAPSHOT_MAGIC = b"PSTR"
+SNAPSHOT_FORMAT = 1
+OFFSET_BYTES = 1_024
+PINNED_MS = 30_000
+"""How long a value that a logged command returned stays readable, for that request and its retries."""
+BUCKETS_PER_STEP = 512
+
+_decode_command = msgpack.Decoder(Command).decode
+_decode_outcomes = msgpack.Decoder(Outcomes).decode
+
+
+def offsets_of(size_bytes: int) -> int:
+    return -(-size_bytes // OFFSET_BYTES)
+
+
+class StringState:
+    def __init__(self) -> None:
+        self.index = StringIndex()
+        self.log_time_ms = 0
+        self.next_offset = 1
+        self.is_written = False
+        """Whether a client has written."""
+        self.pinned: OrderedDict[int, tuple[int, int]] = OrderedDict()
+        """By offset: when the pin ends, and the value's size if it has left the index meanwhile."""
+        self.due_ms: float = inf
+        """No string expires before this time. Not replicated."""
+        self.freed_bytes = 0
+        """The size of the values that have stopped being live. Not replicated."""
+        self._live = RangeSet()
+        self._staged: list[Range] = []  # the values since the last command
+        self._results = RequestResults()
+
+    def apply_value(self, offset: int, count: int) -> None:
+        self.next_offset = offset + count
+        self._staged.append((offset, self.next_offset - 1))
+        self._live.add(offset, self.next_offset - 1)
+
+    def apply_command(self, index: int, payload: bytes) -> Outcomes:
+        """Raises OutcomeUnknown for a request that was retried too late."""
+        self.log_time_ms = max(self.log_time_ms, TIME.unpack_from(payload)[0])
+        command = _decode_command(memoryview(payload)[TIME.size :])
+        if command.rewind_to_ms:
+            self._rewind(TimeShift.rewind(self.log_time_ms, command.rewind_to_ms))
+        # Values before the command's own are from a leader that failed before their command was replicated.
+        unused = dict(self._staged)
+        values = [value for each in command.operations for value in each.values if value.size_bytes]
+        for value in reversed(values):
+            value.offset = self._staged.pop()[0] if self._staged else 0  # missing only in a salvaged log
+        self._staged = []
+        try:
+            return self._run(command, unused)
+        finally:
+            for first, last in unused.items():
+                self._live.remove(first, last)
+
+    def read(self, operations: Sequence[Operation], now_ms: int) -> Outcomes:
+        return self._outcomes(operations, max(now_ms, self.log_time_ms), {})
+
+    def _run(self, command: Command, unused: dict[int, int]) -> Outcomes:
+        now_ms, request = self.log_time_ms, command.request
+        if request is not None and (recorded := self._results.result(request)) is not None:
+            return _decode_outcomes(recorded)
+        if request is not None and self._results.may_be_applied(request):
+            raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
+        self._expire(command.expired_buckets)
+        if command.is_import and self.is_written:
+            return Outcomes(now_ms, [Outcome(0) for _ in command.operations])
+        outcomes = self._outcomes(command.operations, now_ms, unused, pins=True)
+        if request is not None:
+            self.is_written |= not command.is_import
+            self._results.record(request, msgpack.encode(outcomes), now_ms)
+        return outcomes
+
+    def _outcomes(
+        self, operations: Sequence[Operation], now_ms: int, unused: dict[int, int], pins: bool = False
+    ) -> Outcomes:
+        outcomes, size_bytes = Outcomes(now_ms, []), 0
+        for operation in operations:
+            found = [self._find(name, now_ms) for name in operation.names]
+            returned = found if operation.action == "get" or operation.wants_previous else []
+            returned_bytes = sum(len(each) for each in returned if each)
+            if returned_bytes > REPLY_BYTES_MAX:
+                outcomes.items.append(Outcome(0, [], "too_large"))
+                continue
+            size_bytes += returned_bytes
+            if outcomes.items and size_bytes > PAGE_BYTES:
+                break
+            for each in returned if pins else ():
+                if each and each.size_bytes:
+                    self.pinned[each.offset] = now_ms + PINNED_MS, 0
+                    self.pinned.move_to_end(each.offset)
+            outcome = self._execute(operation, found, now_ms, unused)
+            outcome.values = returned or outcome.values
+            outcomes.items.append(outcome)
+        return outcomes
+
+    def _execute(
+        self, operation: Operation, found: list[Value | None], now_ms: int, unused: dict[int, int]
+    ) -> Outcome:
+        action, names = operation.action, operation.names
+        assert len(names) <= NAMES_MAX, "the sender splits large operations"
+        if action in READS:
+            sizes = [each and Value(b"", each.deadline_ms, len(each)) for each in found if action == "stat"]
+            return Outcome(len(found) - found.count(None), sizes)
+        if action in ("add", "add_float"):
+            return self._add(operation, found[0])
+        matched: dict[str, Value | None] = {}
+        for at, (name, current) in enumerate(zip(names, found, strict=True)):
+            before = inf if current is None or current.deadline_ms is None else current.deadline_ms
+            after = new_deadline(operation.deadline, operation.deadline_ms, before, now_ms)
+            is_equal = current is not None and current.equals(operation.token)
+            value = operation.values[at] if action == "set" else current
+            if value and conditions_hold(operation.conditions, current is not None, is_equal, before, after):
+                is_kept = action != "delete" and after > now_ms
+                matched[name] = structs.replace(value, deadline_ms=stored_deadline(after)) if is_kept else None
+            elif action == "set":
+                return Outcome(0)
+        for name, value in matched.items():
+            self._put(name, value)
+            unused.pop(value.offset if value else 0, None)
+        return Outcome(len(matched))
+
+    def _add(self, operation: Operation, current: Value | None) -> Outcome:
+        number = b"0" if current is None else b"" if current.size_bytes else current.data
+        total = (numbers.add if operation.action == "add" else numbers.add_float)(number, operation.token)
+        if isinstance(total, str):
+            return Outcome(0, [], total)
+        value = Value(total, current.deadline_ms if current else None)
+        self._put(operation.names[0], value)
+        return Outcome(1, [value])
+
+    def _find(self, name: str, now_ms: int) -> Value | None:
+        value = self.index.get(name)
+        return None if value is None or is_expired(value, now_ms) else value
+
+    def _put(self, name: str, value: Value | None) -> None:
+        previous = self.index.put(name, value)
+        if previous is not None and (value is None or value.offset != previous.offset):
+            self._free(previous.offset, previous.size_bytes)
+        if value is not None and value.deadline_ms is not None:
+            self.due_ms = min(self.due_ms, value.deadline_ms)
+
+    def _free(self, offset: int, size_bytes: int) -> None:
+        if offset in self.pinned:
+            self.pinned[offset] = self.pinned[offset][0], size_bytes
+        elif size_bytes:
+            self._live.remove(offset, offset + offsets_of(size_bytes) - 1)
+            self.freed_bytes += size_bytes
+
+    def _rewind(self, shift: TimeShift) -> None:
+        self.log_time_ms = shift.of(self.log_time_ms)
+        self.index.shift_deadlines(shift.of_key_deadline)
+        self.due_ms = min(self.index.earliest_ms.values(), default=inf)
+        self.pinned = OrderedDict(
+            (offset, (shift.of(at_ms), size)) for offset, (at_ms, size) in self.pinned.items()
+        )
+
+    def _expire(self, buckets: list[int]) -> None:
+        for number in buckets:
+            for value in self.index.expire(number, self.log_time_ms):
+                self._free(value.offset, value.size_bytes)
+        for _ in range(NAMES_MAX):
+            if self.unpin_ms > self.log_time_ms:
+                break
+            offset, (_, size_bytes) = self.pinned.popitem(last=False)
+            self._free(offset, size_bytes)
+
+    @property
+    def unpin_ms(self) -> float:
+        return next(iter(self.pinned.values()))[0] if self.pinned else inf
+
+    def live_entries(self) -> Sequence[Range]:
+        return self._live.frozen()
+
+    def drop_staged(self) -> None:
+        self._staged = []
+
+    def discard_unreadable(self, readable: RangeSet) -> int:
+        """Remove and count the strings whose values a salvaged log has lost."""
+        self._live, self._staged, self._results = RangeSet(), [], RequestResults()
+        self.pinned.clear()
+        lost = 0
+        for _, values in self.index.scan(0):
+            for name, value in values.items():
+                last = value.offset + offsets_of(value.size_bytes) - 1
+                if value.size_bytes and readable.covers(value.offset, last):
+                    self._live.add(value.offset, last)
+                elif value.size_bytes:
+                    self.index.put(name, None)
+                    lost += 1
+        return lost
+
+    # Snapshots
+
+    def snapshot(self) -> Steps[bytes]:
+        index = self.index.copy()
+        buckets, index.buckets = index.buckets, {}
+        head = [SNAPSHOT_FORMAT, self.log_time_ms, self.next_offset, self.is_written, index, self._staged]
+        tables = [list(self.pinned.items()), pack(self._live.frozen().edges), self._results.snapshot()]
+        return _encode_snapshot(msgpack.encode([*head, *tables]), buckets)
+
+    def restore(self, state: bytes) -> Steps[RestoreCallback]:
+        chunks = _chunks(memoryview(state)[len(SNAPSHOT_MAGIC) :])
+        version, *head = msgpack.decode(next(chunks))
+        if not state.startswith(SNAPSHOT_MAGIC) or version != SNAPSHOT_FORMAT:
+            raise NewerVersion(f"a snapshot of strings of format {version}; this version reads {SNAPSHOT_FORMAT}")
+        new = StringState()
+        new.log_time_ms, new.next_offset, new.is_written, index, staged, pinned, live, results = head
+        new.index = StringIndex(*index)
+        new.due_ms = min(new.index.earliest_ms.values(), default=inf)
+        new._staged = [(first, last) for first, last in staged]
+        new.pinned = OrderedDict((offset, tuple(pin)) for offset, pin in pinned)
+        new._live.fill(Ranges(unpack(live)))
+        new._results = RequestResults.restored(results)
+        for sizes in chunks:
+            data = BytesIO(next(chunks))
+            new.index.buckets.update({number: data.read(size) for number, size in msgpack.decode(sizes).items()})
+            yield
+        return partial(vars(self).update, vars(new))
+
+
+_SIZE = Struct("<I")
+
+
+def _encode_snapshot(head: bytes, buckets: dict[int, bytes]) -> Steps[bytes]:
+    """Write chunks with their lengths: the head, then in turn the sizes of some buckets and their contents."""
+    parts, items = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head], iter(buckets.items())
+    while chunk := dict(islice(items, BUCKETS_PER_STEP)):
+        sizes = msgpack.encode({number: len(bucket) for number, bucket in chunk.items()})
+        parts += _SIZE.pack(len(sizes)), sizes
+        parts += _SIZE.pack(sum(map(len, chunk.values()))), *chunk.values()
+        yield
+    return b"".join(parts)
+
+
+def _chunks(data: memoryview) -> Iterator[memoryview]:
+    while data:
+        end = _SIZE.size + _SIZE.unpack_from(data)[0]
+        yield data[_SIZE.size : end]
+        data = data[end:]

@@ -1,0 +1,181 @@
+"""Holds a client's batches for one partition while it is overloaded or has no leader, and resends them in order.
+
+This is for clients that pipeline batches and would not keep their order when they retry, or cannot retry. Each
+batch names the one before it, and the leader refuses it unless it has accepted that one. A refusal therefore ends
+a prefix of stored batches, and the sender resends the rest.
+
+Unacknowledged batches wait without a time limit while their client is connected. After it leaves, they wait for
+as long as the partition keeps storing them and the node has memory.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Any
+
+from cluster.admission.limits import IN_FLIGHT_BYTES
+from cluster.placement.leader_lookup import SEARCH_MS
+from node.partition.mailbox import Published
+from node.partition.publish import PUBLISH_WAIT_MS
+from node.routing.publish_forwarder import (
+    FlowControl,
+    PendingPublish,
+    PublishForwarder,
+    can_resend,
+    retry_delay_ns,
+)
+from node.state.forward_dedup import FORWARD_WINDOW
+from plait.wire.batch import BatchHeader
+from plait.wire.errors import Closed, NotLeader, Overloaded, PlaitError
+from replication.runtime.actor import Actor
+from replication.runtime.environment import NS_PER_MS, Buffer
+from replication.runtime.promise import Promise
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    batch: Buffer
+    header: BatchHeader
+    flow: FlowControl
+    deadline_ns: int
+    promise: Promise[Published] = field(default_factory=Promise)
+    attempt: PendingPublish | None = None
+
+    def abandon_attempt(self) -> None:
+        if self.attempt is not None:
+            self.attempt.promise.abandon()
+
+
+class _Sender(Actor):
+    def __init__(self, publisher: OrderedPublisher, group: int, name: str, client: str) -> None:
+        super().__init__(publisher.forwarder.host, f"ordered/{name}")
+        self._publisher = publisher
+        self._group, self._partition_name, self._client = group, name, client
+        self._unsent: deque[_Entry] = deque()
+        self._refused: list[_Entry] = []
+        self._in_flight_bytes = 0
+        self._refusal: PlaitError | None = None
+        """The first refusal since the sender last resent. Nothing is sent while it is set."""
+        self._sent: deque[_Entry] = deque()
+        self._is_sending = False
+        self._draining_until_ns = 0
+
+    def add(self, entry: _Entry) -> None:
+        self._unsent.append(entry)
+        self._send()
+
+    def handle(self, messages: list[Any]) -> None:
+        """Resend after a refusal, or fail everything if the oldest batch cannot wait any longer."""
+        refusal, self._refusal = self._refusal, None
+        if refusal is not None and self._unsent and self._gives_up(self._unsent[0], refusal):
+            failed, self._unsent = self._unsent, deque()
+            for entry in failed:
+                entry.promise.reject(refusal)
+        self._send()
+
+    def _gives_up(self, entry: _Entry, refusal: PlaitError) -> bool:
+        left_ns = entry.deadline_ns - self._publisher.forwarder.now_ns()
+        if entry.flow.unacknowledged:
+            forwarder = self._publisher.forwarder
+            is_draining = forwarder.now_ns() < self._draining_until_ns and forwarder.pressure.memory_percent < 100
+            return left_ns <= 0 and entry.promise.abandoned and not is_draining
+        if entry.promise.abandoned:
+            return True
+        if isinstance(refusal, NotLeader) and entry.header.producer_id < 0:
+            return left_ns < SEARCH_MS * NS_PER_MS  # another search would end after the deadline
+        return left_ns <= 0 or not isinstance(refusal, Overloaded)
+
+    def _send(self) -> None:
+        if self._is_sending:  # a result that is known at once must not recurse
+            return
+        self._is_sending = True
+        while self._unsent and self._refusal is None and self._has_room(self._unsent[0]):
+            self._attempt(self._unsent.popleft())
+        self._is_sending = False
+        if not (self._unsent or self._sent or self._refusal):
+            self._publisher.remove(self._group, self._client, self)
+
+    def _has_room(self, entry: _Entry) -> bool:
+        """One client alone stays within the partition's default limits, and so is never refused."""
+        fits = self._in_flight_bytes + len(entry.batch) <= IN_FLIGHT_BYTES and len(self._sent) < FORWARD_WINDOW
+        return fits or not self._sent
+
+    def _attempt(self, entry: _Entry) -> None:
+        forwarder, (on_wait, unacknowledged) = self._publisher.forwarder, entry.flow
+        if entry.promise.abandoned and not unacknowledged:
+            entry.promise.reject(Closed("the client disconnected; its publish was not stored"))
+            return
+        now_ns = forwarder.now_ns()
+        wait_ms = PUBLISH_WAIT_MS if unacknowledged else max(entry.deadline_ns - now_ns, 0) // NS_PER_MS
+        attempt = PendingPublish(entry.batch, len(entry.batch), entry.header, self._client, now_ns, wait_ms)
+        attempt.after = self._sent[-1].attempt if self._sent else None
+        # An unknown outcome makes the client resend, which stores a batch twice unless it is idempotent.
+        if entry.header.producer_id < 0:
+            attempt.on_stall = lambda error: on_wait(error, entry.promise)
+        if not unacknowledged:
+            attempt.stall_ms = max(0, wait_ms - SEARCH_MS)  # the last search must end before the deadline
+        entry.attempt = attempt
+        self._sent.append(entry)
+        self._in_flight_bytes += len(entry.batch)
+        forwarder.send(self._group, self._partition_name, attempt)
+        attempt.promise.then(self._on_result)
+
+    def _on_result(self, _: Promise[Published]) -> None:
+        """Take the results that are next in order."""
+        while self._sent and (attempt := self._sent[0].attempt) is not None and attempt.promise.done:
+            entry, error = self._sent.popleft(), attempt.promise.error
+            entry.attempt = None
+            self._in_flight_bytes -= len(entry.batch)
+            if isinstance(error, PlaitError) and can_resend(error):
+                self._refusal = self._refusal or error
+                self._refused.append(entry)
+            else:
+                if error is None and entry.flow.unacknowledged:
+                    self._draining_until_ns = self._publisher.forwarder.now_ns() + PUBLISH_WAIT_MS * NS_PER_MS
+                entry.promise.complete_from(attempt.promise)
+        if self._refusal is None:
+            self._send()
+        elif self._refused and not self._sent:
+            self._unsent.extendleft(reversed(self._refused))
+            self._refused.clear()
+            self._wait(self._unsent[0], self._refusal)
+
+    def _wait(self, oldest: _Entry, refusal: PlaitError) -> None:
+        if self._gives_up(oldest, refusal):
+            self.post(None, always=True)
+            return
+        oldest.flow.on_wait(refusal, oldest.promise)
+        self.host.alarm(self._publisher.forwarder.now_ns() + retry_delay_ns(refusal), self, None)
+
+
+class OrderedPublisher:
+    """This node's senders, by Raft group and client. A sender exists while it has batches."""
+
+    def __init__(self, forwarder: PublishForwarder) -> None:
+        self.forwarder = forwarder
+        self._senders: dict[tuple[int, str], _Sender] = {}
+
+    def publish(
+        self,
+        flow: FlowControl,
+        group: int,
+        name: str,
+        batch: Buffer,
+        header: BatchHeader,
+        client: str,
+        wait_ms: int,
+    ) -> Promise[Published]:
+        """Like `PublishForwarder.publish`. A batch that has waited `wait_ms` fails with all that follow it."""
+        entry = _Entry(batch, header, flow, self.forwarder.now_ns() + wait_ms * NS_PER_MS)
+        if not flow.unacknowledged:
+            entry.promise.when_abandoned(entry.abandon_attempt)
+        sender = self._senders.get((group, client))
+        if sender is None:
+            sender = self._senders[group, client] = _Sender(self, group, name, client)
+        sender.add(entry)
+        return entry.promise
+
+    def remove(self, group: int, client: str, sender: _Sender) -> None:
+        if self._senders.get((group, client)) is sender:
+            del self._senders[group, client]

@@ -1,0 +1,1 @@
+"""Routing of appends to Redis streams."""

@@ -1,0 +1,1 @@
+"""RPCs for Kafka's consumer groups and isolation levels."""

@@ -1,0 +1,128 @@
+"""Coordinator RPCs for Kafka clients' offsets and for Kafka's consumer protocol."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from cluster.consumer_groups.assignor import TopicPartition
+from cluster.consumer_groups.kafka.consumer_protocol import (
+    Heartbeat,
+    MemberStatus,
+    encode_heartbeat,
+    status_if_unchanged,
+)
+from cluster.consumer_groups.membership import Group, KafkaProfile
+from node.coordinator.group_coordinator import Coordinator
+from node.coordinator.kafka.group_offsets import (
+    CommitGroupOffsets,
+    DeleteGroupOffsets,
+    FetchedOffsets,
+    GroupOffset,
+    encode_commits,
+    encode_group_offsets,
+    fetch_group_offsets,
+)
+from node.rpc.base import (
+    CoordinatorRead,
+    CoordinatorRpc,
+    rpc,
+)
+from replication.runtime.promise import Promise, resolved
+
+
+@rpc(165, since=6, idempotent=False)
+class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
+    """Not idempotent: a retry could overwrite a later commit."""
+
+    group: str
+    member: str
+    generation: int
+    instance_id: str | None
+    offsets: list[GroupOffset]
+
+    def execute(self, coordinator: Coordinator) -> Promise[None]:
+        commits, now_ms = (
+            encode_commits(self.group, self.offsets, coordinator.wall_ms()),
+            coordinator.expiry_time_ms(),
+        )
+        command = CommitGroupOffsets(
+            self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_parity()
+        )
+        return coordinator.replica.submit(encode_group_offsets(command))
+
+
+@rpc(166, since=6, read_only=True)
+class FetchGroupOffsetsRpc(CoordinatorRead[FetchedOffsets]):
+    group: str
+    topic_ids: list[int] | None
+
+    def read(self, coordinator: Coordinator) -> FetchedOffsets:
+        return fetch_group_offsets(coordinator.state, self.group, self.topic_ids)
+
+
+@rpc(167, since=6, idempotent=False)
+class DeleteGroupOffsetsRpc(CoordinatorRpc[list[int]]):
+    command: DeleteGroupOffsets
+
+    def execute(self, coordinator: Coordinator) -> Promise[list[int]]:
+        return coordinator.replica.submit(encode_group_offsets(self.command))
+
+
+@rpc(168, since=6)
+class ConsumerHeartbeatRpc(CoordinatorRpc[MemberStatus]):
+    heartbeat: Heartbeat
+
+    def execute(self, coordinator: Coordinator) -> Promise[MemberStatus]:
+        heartbeat = replace(self.heartbeat, log_time_ms=coordinator.wall_ms())
+        replica = coordinator.replica
+        unchanged = replica.when_current(lambda: status_if_unchanged(coordinator.state.groups, heartbeat))
+        promise = unchanged.and_then(
+            lambda status: replica.submit(encode_heartbeat(heartbeat)) if status is None else resolved(status)
+        )
+        promise.then(lambda _: coordinator.renew_session(heartbeat.group, heartbeat.member))
+        return promise
+
+
+@dataclass(frozen=True, slots=True)
+class MemberDescription:
+    member: str
+    client: str
+    epoch: int
+    topic_ids: list[int]
+    owned: list[TopicPartition]
+    target: list[TopicPartition]
+    kafka: KafkaProfile | None
+    """None for a native member."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupDescription:
+    state: str
+    assignor: str
+    members: list[MemberDescription]
+
+
+@rpc(169, since=6, read_only=True)
+class DescribeConsumerGroupRpc(CoordinatorRead[GroupDescription | None]):
+    """Describe a broker-assigned group. The result is None if it has no members."""
+
+    group: str
+
+    def read(self, coordinator: Coordinator) -> GroupDescription | None:
+        group = coordinator.state.groups.group(self.group)
+        return _describe(group) if group is not None else None
+
+
+def _describe(group: Group) -> GroupDescription:
+    targets: dict[str, list[TopicPartition]] = {name: [] for name in group.members}
+    for partition, name in sorted(group.targets.items()):
+        targets[name].append(partition)
+    members = [
+        MemberDescription(
+            name, each.client, each.generation, list(each.topics), sorted(each.held), targets[name], each.kafka
+        )
+        for name, each in sorted(group.members.items())
+    ]
+    return GroupDescription(group.state, group.assignor, members)

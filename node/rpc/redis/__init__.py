@@ -1,0 +1,1 @@
+"""RPCs for Redis streams and strings."""

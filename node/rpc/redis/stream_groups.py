@@ -1,0 +1,183 @@
+"""RPCs for the consumer groups of a stream.
+
+Those that change a group carry a request id, which makes a retry safe. Most results are [Status, value].
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any
+
+import trio
+
+from node.partition.actor import Partition
+from node.partition.delivery_report import report_redis_groups
+from node.partition.redis.stream_group_reads import GroupRead
+from node.records.redis.stream_ids import StreamEntry
+from node.rpc.base import (
+    rpc,
+)
+from node.rpc.encodings import CBOR
+from node.rpc.redis.streams import StreamRpc
+from node.state.commands.redis.stream_groups import Operation, Status, is_idle
+from node.state.redis.stream_groups import COMMAND_ENTRIES_MAX, lag
+
+LOAD_BYTES = 4 << 20
+"""The size after which a response takes no more entries."""
+LOAD_STEP_ENTRIES = 16
+
+
+@rpc(225, CBOR, since=6)
+class GroupCommandRpc(StreamRpc[Any]):
+    """Apply an `Operation`."""
+
+    request: Sequence[int]
+    operation: int
+    group: bytes
+    arguments: list[Any]
+
+    async def run(self, partition: Partition) -> Any:
+        state, arguments = partition.state, self.arguments
+        from_end = self.operation in (Operation.CREATE, Operation.SET_ID) and arguments[0] is None
+        if from_end and state.last_stable_offset < state.next_offset:  # do not skip an open transaction
+            arguments = [await partition.stream.stable_id(), *arguments[1:]]
+        version = state.stream_groups.version
+
+        def wake_readers(_: object) -> None:
+            if partition.state.stream_groups.version != version:
+                partition.fetches.wake()
+
+        proposed = partition.group_reads.propose(self.request, self.operation, self.group, arguments)
+        proposed.then(wake_readers)
+        return await proposed.wait()
+
+
+@rpc(226, CBOR, since=6)
+class ReadGroupRpc(StreamRpc[Any]):
+    """See `StreamGroupReads.read`."""
+
+    request: Sequence[int]
+    group: bytes
+    read: Sequence[Any]
+
+    async def run(self, partition: Partition) -> Any:
+        return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))
+
+
+@rpc(227, CBOR, since=6, read_only=True)
+class WaitForGroupRpc(StreamRpc[None]):
+    """Wait until the stream or its groups have changed since a `Wakeup`, or the leadership ends."""
+
+    end_offset: int
+    version: int
+    max_wait_ms: int
+
+    async def run(self, partition: Partition) -> None:
+        state, changed = partition.state, trio.Event()
+        if (state.last_stable_offset, state.stream_groups.version) != (self.end_offset, self.version):
+            return
+        partition.fetches.watchers[changed.set] = None
+        try:
+            with trio.move_on_after(self.max_wait_ms / 1_000):
+                await changed.wait()
+        finally:
+            del partition.fetches.watchers[changed.set]
+
+
+@rpc(228, CBOR, since=6, read_only=True)
+class LoadEntriesRpc(StreamRpc[Any]):
+    """Return how many of the offsets were looked up, and the entries found."""
+
+    offsets: list[int]
+
+    async def run(self, partition: Partition) -> Any:
+        entries: list[StreamEntry] = []
+        done = size_bytes = 0
+        while done < len(self.offsets) and size_bytes < LOAD_BYTES:
+            found = await partition.stream.read_offsets(self.offsets[done : done + LOAD_STEP_ENTRIES])
+            entries += found.values()
+            size_bytes += sum(map(entry_bytes, found.values()))
+            done += LOAD_STEP_ENTRIES
+        return done, entries
+
+
+@rpc(229, CBOR, since=6, read_only=True)
+class FindEntriesRpc(StreamRpc[Any]):
+    """Return [[ID, offset], ...] for the entries that exist."""
+
+    ids: list[int]
+
+    async def run(self, partition: Partition) -> Any:
+        return list((await partition.stream.find(self.ids)).items())
+
+
+@rpc(230, CBOR, since=6, read_only=True)
+class DescribeStreamGroupsRpc(StreamRpc[Any]):
+    async def run(self, partition: Partition) -> Any:
+        state, first = partition.state, (await partition.stream.describe()).first
+        return partition.group_reads.now_ms(), [
+            [
+                name,
+                group.last_id,
+                group.entries_read,
+                lag(state.stream, group, 0 if first is None else first.id),
+                len(group.pending),
+                [
+                    [
+                        consumer,
+                        group.pending.counts.get(consumer, 0),
+                        max(each.seen_ms, each.polled_ms),
+                        each.active_ms,
+                    ]
+                    for consumer, each in sorted(group.consumers.items())
+                ],
+            ]
+            for name, group in sorted(state.stream_groups.groups.items())
+        ]
+
+
+@rpc(231, CBOR, since=6, read_only=True)
+class PendingSummaryRpc(StreamRpc[Any]):
+    group: bytes
+
+    async def run(self, partition: Partition) -> Any:
+        group = partition.state.stream_groups.groups.get(self.group)
+        if group is None:
+            return Status.NO_GROUP, None
+        counts = sorted((name, count) for name, count in group.pending.counts.items() if name is not None)
+        return Status.OK, [len(group.pending), *group.pending.bounds, counts]
+
+
+@rpc(232, CBOR, since=6, read_only=True)
+class PendingRangeRpc(StreamRpc[Any]):
+    """Scan a bounded part of a range. The value is [log time, rows, the next ID to scan or None]."""
+
+    group: bytes
+    first_id: int
+    last_id: int
+    limit: int
+    consumer: bytes | None
+    min_idle_ms: int
+
+    async def run(self, partition: Partition) -> Any:
+        group, now_ms = partition.state.stream_groups.groups.get(self.group), partition.group_reads.now_ms()
+        if group is None:
+            return Status.NO_GROUP, None
+        ids = group.pending.ids(self.first_id, self.last_id, self.consumer)
+        scanned = ((entry_id, group.pending[entry_id]) for entry_id in islice(ids, COMMAND_ENTRIES_MAX))
+        rows = ([entry_id, *entry[1:]] for entry_id, entry in scanned if is_idle(entry, now_ms, self.min_idle_ms))
+        return Status.OK, [now_ms, list(islice(rows, self.limit)), next(ids, None)]
+
+
+@rpc(233, CBOR, since=6, read_only=True)
+class GroupBacklogsRpc(StreamRpc[Any]):
+    """Return [[group, unread entries, pending entries, consumers, stuck codes], ...]."""
+
+    async def run(self, partition: Partition) -> Any:
+        reports = await report_redis_groups(partition, partition.group_reads.now_ms())
+        return [[name, r.backlog - r.leased, r.leased, r.consumers, r.stuck] for name, r in reports.items()]
+
+
+def entry_bytes(entry: StreamEntry) -> int:
+    return len(entry.key or b"") + len(entry.value or b"") + len(entry.headers)

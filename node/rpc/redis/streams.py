@@ -1,0 +1,279 @@
+"""RPCs on a topic partition as a Redis stream."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, NamedTuple, Self, TypeVar
+
+import cbor2
+import trio
+
+from node.partition.actor import Partition
+from node.partition.mailbox import Published
+from node.partition.publish import PUBLISH_WAIT_MS, Publish
+from node.partition.redis.stream_ids import AppendRequest
+from node.partition.redis.stream_reader import StreamInfo
+from node.partition.redis.stream_scan import is_full_page
+from node.partition.redis.stream_trims import trim_with_references
+from node.records.redis.stream_ids import ID_MAX, Append, StreamEntry, Trim
+from node.rpc.base import (
+    PartitionRpc,
+    post_to,
+    rpc,
+)
+from node.rpc.encodings import CBOR
+from node.state.commands.redis import stream_references, streams
+from node.state.compaction import GAPS_MAX
+from node.state.redis.stream_idempotence import IdempotenceInfo
+from plait.wire.batch import read_header
+from plait.wire.errors import LimitReached, OutcomeUnknown, PlaitError
+from replication.runtime.promise import Promise
+
+T = TypeVar("T")
+DELETES_PER_COMMAND = 200
+"""Maximum entries that one command deletes. Bounds the apply time."""
+
+
+class Page(NamedTuple):
+    entries: list[StreamEntry]
+    more: bool
+    """Whether the read may have stopped at the page size, and not at its count or the end of its range."""
+
+
+class StreamRpc(PartitionRpc[T]):
+    """Base class for RPCs that run as a task on the leader, after ReadIndex."""
+
+    async def run(self, partition: Partition) -> T:
+        raise NotImplementedError
+
+    def serve(self, partition: Partition, promise: Promise[T]) -> None:
+        partition.stream.tasks.spawn(f"{partition.name}/stream", self._run_task, partition, promise)
+
+    async def _run_task(self, partition: Partition, promise: Promise[T]) -> None:
+        with trio.CancelScope() as scope:
+            promise.when_abandoned(scope.cancel)
+            try:
+                await partition.read_index().wait()
+                promise.resolve(await self.run(partition))
+            except PlaitError as error:
+                promise.reject(error)
+            except Exception:  # the host fences the replica, but the caller must not wait forever
+                promise.reject(OutcomeUnknown(f"internal error in {partition.name}", forgotten=True))
+                raise
+
+
+@rpc(215, CBOR, since=6, wait_ms=PUBLISH_WAIT_MS)
+class AppendRpc(PartitionRpc[list[int]]):
+    """Store appends as one batch, and return the ID or refusal of each. A retry gets the first outcomes."""
+
+    incarnation: int
+    number: int
+    appends: Sequence[Append]
+
+    @classmethod
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
+        incarnation, number, rows = cbor2.loads(bytes(payload))
+        appends = [Append(*row) for row in rows]
+        return cls(incarnation, number, [a._replace(trim=Trim(*a.trim)) if a.trim else a for a in appends])
+
+    def serve(self, partition: Partition, promise: Promise[list[int]]) -> None:
+        if partition.failure is not None:
+            promise.reject(partition.refusal())
+            return
+        request = self.incarnation, self.number
+        last, in_flight = partition.state.stream.last_request(self.incarnation), partition.publishes.appends
+        if last is not None and tuple(last.request) == request:
+            promise.resolve(last.outcomes())
+        elif last is not None and tuple(last.request) > request:
+            promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
+        elif request in in_flight:
+            in_flight[request].then(promise.complete_from)
+        else:
+            outcomes: Promise[list[int]] = Promise()
+            in_flight[request] = outcomes
+            outcomes.then(lambda _: in_flight.__delitem__(request))
+            outcomes.then(promise.complete_from)
+            self._publish(partition, outcomes)
+
+    def _publish(self, partition: Partition, outcomes: Promise[list[int]]) -> None:
+        request = AppendRequest((self.incarnation, self.number), self.appends)
+        batch = request.batch(partition.wall_ms())
+        publish = Publish(batch, read_header(batch), f"stream/{self.incarnation}", appends=request)
+
+        def respond(done: Promise[Any]) -> None:
+            if done.error is not None:
+                outcomes.reject(done.error)
+            else:
+                assert request.stamp is not None, "an accepted publish has IDs"
+                outcomes.resolve(request.stamp.outcomes())
+
+        def on_published(done: Promise[Published]) -> None:
+            if done.error is None and request.stamp is not None and not request.stamp.runs:
+                # The outcomes may depend on earlier proposals, so they hold only once those have committed.
+                if partition.leader is None:
+                    outcomes.reject(partition.refusal())
+                    return
+                committed: Promise[Any] = Promise()
+                committed.then(respond)
+                partition.leader.proposals.add(streams.delete([]), committed.complete)
+            else:
+                respond(done)
+
+        publish.promise.then(on_published)
+        post_to(partition, publish, publish.promise)
+
+
+@rpc(216, CBOR, since=6, read_only=True)
+class ReadStreamRpc(StreamRpc[Page]):
+    """Read a page of the entries first_id..last_id, waiting up to `max_wait_ms` for the first."""
+
+    first_id: int
+    last_id: int
+    count: int
+    reverse: bool
+    max_wait_ms: int
+
+    async def run(self, partition: Partition) -> Page:
+        read = partial(partition.stream.read, self.first_id, self.last_id, self.count, self.reverse)
+        end, entries = partition.state.last_stable_offset, await read()
+        if not entries and self.max_wait_ms:
+            with trio.move_on_after(self.max_wait_ms / 1_000):
+                while not entries:
+                    await partition.stream.wait(end, self.max_wait_ms)
+                    end, entries = partition.state.last_stable_offset, await read()
+        return Page(entries, len(entries) < self.count and is_full_page(entries))
+
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> Page:
+        entries, more = cbor2.loads(bytes(payload))
+        return Page([StreamEntry(*each) for each in entries], more)
+
+
+@rpc(217, CBOR, since=6, read_only=True)
+class DescribeStreamRpc(StreamRpc[StreamInfo]):
+    with_entries: bool
+
+    async def run(self, partition: Partition) -> StreamInfo:
+        return await partition.stream.describe(self.with_entries)
+
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> StreamInfo:
+        length, last_id, max_deleted_id, added, stable_id, *ends = cbor2.loads(bytes(payload))
+        first, last = (each and StreamEntry(*each) for each in ends)
+        return StreamInfo(length, last_id, max_deleted_id, added, stable_id, first, last)
+
+
+@rpc(218, CBOR, since=6)
+class DeleteEntriesRpc(StreamRpc[int]):
+    """Delete entries by ID, and return how many existed. A retry does not count what a lost attempt deleted."""
+
+    ids: Sequence[int]
+
+    async def run(self, partition: Partition) -> int:
+        await partition.stream.check_stable(self.ids)
+        deleted = 0
+        for at in range(0, len(self.ids), DELETES_PER_COMMAND):
+            if found := await partition.stream.find(self.ids[at : at + DELETES_PER_COMMAND]):
+                check_gaps(partition)
+                entries = [[offset, entry_id] for entry_id, offset in found.items()]
+                deleted += await partition.stream.submit(streams.delete(entries))
+        return deleted
+
+
+@rpc(219, CBOR, since=6)
+class TrimStreamRpc(StreamRpc[int]):
+    """Trim, and return the number of removed entries. A retry never removes more than the threshold allows."""
+
+    trim: Sequence[Any]
+
+    async def run(self, partition: Partition) -> int:
+        trim = Trim(*self.trim)
+        before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
+        if trim.ref:
+            return await trim_with_references(partition.state, partition.stream, trim, before)
+        return int(await partition.stream.submit(streams.trim(list(trim), before)))
+
+
+@rpc(220, CBOR, since=6, idempotent=False)
+class SetStreamIdRpc(StreamRpc[str]):
+    """Set the last ID and the counters. Return "", or what forbids it: "deleted", "top" or "length"."""
+
+    last_id: int
+    entries_added: int | None
+    max_deleted_id: int
+
+    async def run(self, partition: Partition) -> str:
+        state, end = partition.state, partition.state.last_stable_offset
+        top = await partition.stream.read(0, ID_MAX, 1, reverse=True)
+        if partition.leader is None:
+            raise partition.refusal()
+        publishes, top_id = partition.publishes, top[0].id if top else 0
+        ids, proposed = publishes.stream_ids, publishes.proposed_next
+        if proposed != end:
+            top_id = max(top_id, ids.last_id(proposed, publishes.log_time_ms))
+        if self.last_id < state.stream.max_deleted_id:
+            return "deleted"
+        if self.last_id < top_id:
+            return "top"
+        if self.entries_added is not None and self.entries_added < state.stream.length:
+            return "length"
+        applied: Promise[None] = Promise()
+        ids.proposed_id = mine = (proposed, self.last_id)
+
+        def on_result(result: Any) -> None:
+            if ids.proposed_id is mine:
+                ids.proposed_id = None
+            applied.complete(result)
+
+        # Not through the mailbox: the command must be proposed in the term that assigns IDs after it.
+        command = streams.set_id(*mine, self.entries_added, self.max_deleted_id)
+        partition.leader.proposals.add(command, on_result)
+        partition.schedule_turn()
+        await applied.wait()
+        return ""
+
+
+def check_gaps(partition: Partition) -> None:
+    """Raise LimitReached if the stream cannot remember more deleted entries."""
+    if partition.state.compaction.is_full:
+        raise LimitReached(
+            f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it, or upgrade every node",
+            reason="deleted_entries",
+        )
+
+
+@rpc(241, CBOR, since=6)
+class ConfigureIdempotenceRpc(StreamRpc[None]):
+    duration_s: int | None
+    max_size: int | None
+
+    async def run(self, partition: Partition) -> None:
+        await partition.stream.submit(streams.configure(self.duration_s, self.max_size))
+
+
+@rpc(242, CBOR, since=6, read_only=True)
+class DescribeIdempotenceRpc(StreamRpc[IdempotenceInfo]):
+    async def run(self, partition: Partition) -> IdempotenceInfo:
+        return partition.state.stream.idempotence.describe(partition.wall_ms())
+
+
+@rpc(240, CBOR, since=6)
+class DeleteReferencedRpc(StreamRpc[list[int]]):
+    """See `delete` in node/state/commands/redis/stream_references.py. The request id makes a retry safe."""
+
+    request: Sequence[int]
+    ref: int
+    group: bytes | None
+    ids: Sequence[int]
+
+    async def run(self, partition: Partition) -> list[int]:
+        await partition.stream.check_stable(self.ids)
+        if offsets := await partition.stream.find(self.ids):
+            check_gaps(partition)
+        entries = [[entry_id, offsets.get(entry_id)] for entry_id in self.ids]
+        command = stream_references.delete(self.request, self.ref, self.group, entries)
+        outcomes: list[int] | None = await partition.stream.submit(command)
+        if outcomes is None:
+            raise OutcomeUnknown("the delete was retried too late to learn its result", forgotten=True)
+        return outcomes

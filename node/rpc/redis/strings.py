@@ -1,0 +1,76 @@
+"""RPCs to the leader of the strings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import accumulate, pairwise
+from typing import Any, Self, TypeVar
+
+from msgspec import msgpack
+
+from node.redis_strings.operations import Operation, Outcomes
+from node.redis_strings.replica import StringReplica
+from node.rpc.base import (
+    LocalReplicas,
+    Rpc,
+    no_replica_error,
+    rpc,
+)
+from replication.peers.channels import Response
+from replication.runtime.environment import Buffer
+from replication.runtime.promise import Promise
+
+T = TypeVar("T")
+
+
+class _StringRpc(Rpc[T]):
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
+        replica = replicas.strings(group)
+        if replica is None:
+            promise.reject(no_replica_error(group))
+        else:
+            self.run(replica).then(promise.complete_from)
+
+    def run(self, replica: StringReplica) -> Promise[T]:
+        raise NotImplementedError
+
+
+@rpc(280, since=7)
+class WriteStringsRpc(_StringRpc[Outcomes]):
+    parts: Sequence[Buffer]
+    """The result of `encode_command`."""
+    grows: bool
+
+    def encode_request(self) -> Response:
+        return [self.grows, msgpack.encode(list(map(len, self.parts)))], self.parts
+
+    @classmethod
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
+        ends = accumulate(msgpack.decode(fields[1]), initial=0)
+        return cls([payload[start:end] for start, end in pairwise(ends)], fields[0])
+
+    def run(self, replica: StringReplica) -> Promise[Outcomes]:
+        return replica.write(self.parts, self.grows)
+
+
+@rpc(281, since=7, read_only=True)
+class ReadStringsRpc(_StringRpc[Outcomes]):
+    operations: list[Operation]
+
+    def run(self, replica: StringReplica) -> Promise[Outcomes]:
+        return replica.read(self.operations)
+
+
+@rpc(282, since=7, read_only=True)
+class ScanStringsRpc(_StringRpc[tuple[int, list[str]]]):
+    cursor: int
+    count: int
+
+    def run(self, replica: StringReplica) -> Promise[tuple[int, list[str]]]:
+        return replica.when_current(lambda: replica.scan(self.cursor, self.count))
+
+
+@rpc(283, since=7, read_only=True)
+class CountStringsRpc(_StringRpc[dict[int, int]]):
+    def run(self, replica: StringReplica) -> Promise[dict[int, int]]:
+        return replica.when_current(lambda: dict(replica.state.index.counts))

@@ -1,0 +1,1 @@
+"""Partition commands, each declared with its handler. See declaration.py."""

@@ -1,0 +1,106 @@
+"""Command handlers for a queue's dead-letter outbox."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.delivery.discard_counts import DEAD_LETTER_CYCLE, DEAD_LETTER_UNROUTABLE, DEAD_LETTER_UNSET
+from node.delivery.history import DISCARDED
+from node.delivery.record_state import DELIVERIES
+from node.records.entries import Command
+from node.state.commands.declaration import ENTRY_RANGES_MAX, command
+from node.state.commands.interface import State
+from node.state.dead_letter_outbox import VIA_EXCHANGE
+from node.state.routed_dead_letters import OutboxEntry, Route, RoutedRange
+from node.state.subscriptions import QUEUE_SUBSCRIPTION
+
+DISCARD_RUNS_MAX = 100
+"""Maximum offset ranges of pending dead letters discarded per command once the dead-letter queue is unset."""
+
+
+@command(Command.SET_DEAD_LETTER_TARGET, since=5)
+def set_target(
+    state: State, _: int, log_time_ms: int, queue: str, version: int = 0, requeue: bool = False, /
+) -> None:
+    """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters.
+
+    With `requeue` (level 6), those that reached `max_deliveries` become deliverable again instead. `version` is
+    the catalogue's, and also covers an accompanying CONFIGURE.
+    """
+    state.outbox.set_target(queue, version)
+    shared, budget = state.shared.get(QUEUE_SUBSCRIPTION), DISCARD_RUNS_MAX
+    while shared is not None and state.outbox.has_head and not state.outbox.target.queue and budget > 0:
+        keep = requeue and state.outbox.head().reason == DELIVERIES
+        dropped = state.outbox.pop()
+        budget -= shared.cost(*dropped)
+        if keep:
+            shared.requeue_dead_letters(*dropped)
+        else:
+            shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
+
+
+@command(Command.DEAD_LETTERED)
+def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
+    """Confirm that the head of the outbox reached the dead-letter queue."""
+    if state.outbox.complete(first, last):
+        queue = state.outbox.target.queue.removeprefix(VIA_EXCHANGE)
+        state.shared[subscription].finish_dead_letters(first, last, queue=queue)
+
+
+@command(Command.DROP_DEAD_LETTER_CYCLE, since=5)
+def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
+    """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
+    reason = DISCARDED + state.outbox.head().reason if state.outbox.has_head else 0
+    if state.outbox.complete(first, last, sent=False):
+        shared = state.shared[subscription]
+        shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, reason)
+
+
+@command(Command.ROUTE_DEAD_LETTERS, since=6, cost=ENTRY_RANGES_MAX)
+def route(
+    state: State, _: int, log_time_ms: int, settings: list[Any], choices: list[list[Any]], deleted: list[int], /
+) -> None:
+    """Record the targets that the leader chose for the head of the outbox, and discard what has none.
+
+    `settings` is a `Route`, and each choice is [first, last, target Raft groups, is a cycle].
+    """
+    outbox, ranges = state.outbox, []
+    if outbox.target.queue != VIA_EXCHANGE:
+        return
+    for first, last, targets, is_cycle in choices:
+        entry = outbox.take(first, last)
+        if entry is None:
+            break
+        if targets:
+            ranges.append(RoutedRange(entry, set(targets)))
+        else:
+            _discard(state, entry, DEAD_LETTER_CYCLE if is_cycle else DEAD_LETTER_UNROUTABLE)
+    if ranges:
+        outbox.routed.add(Route(*settings), ranges)
+    for target in deleted:
+        outbox.routed.sequences.pop(target, None)
+
+
+@command(Command.DEAD_LETTERS_ROUTED, since=6)
+def routed(
+    state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None, /
+) -> int:
+    """Confirm a routed batch for one target. Return how many records have now reached all their targets.
+
+    An empty `queue` says that the target was deleted. `part` (level 7) is [sequence, records], and confirms only
+    the first records.
+    """
+    moved = 0
+    for each in state.outbox.routed.complete(target, number, stored=bool(queue), part=part):
+        if each.stored:
+            state.outbox.records -= each.entry.records
+            moved += state.shared[QUEUE_SUBSCRIPTION].finish_dead_letters(*each.entry[:2], queue=queue)
+        else:
+            _discard(state, each.entry, DEAD_LETTER_UNROUTABLE)
+    return moved
+
+
+def _discard(state: State, entry: OutboxEntry, reason: str) -> None:
+    shared = state.shared[QUEUE_SUBSCRIPTION]
+    state.outbox.records -= entry.records
+    shared.dropped_now[reason] += shared.finish_dead_letters(entry.first, entry.last, DISCARDED + entry.reason)

@@ -1,0 +1,178 @@
+"""The commands of an import, which turn a snapshot from another cluster into this partition's state.
+
+Whatever names the other cluster's producers, consumers, nodes, Raft groups or catalogue versions is dropped or
+replaced, because those ids mean something else here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+from typing import Any, Protocol
+
+from cluster.model.time_shift import TimeShift
+from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, Rules, returned
+from node.delivery.redrive_locks import unlock_from_redrive
+from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
+from node.state.commands.declaration import command
+from node.state.commands.interface import State
+from node.state.dead_letter_outbox import Outbox
+from node.state.dedup import DedupTable
+from node.state.forward_dedup import ForwardDedupTable
+from node.state.import_progress import ImportProgress
+from node.state.producers import ProducerTable
+from node.state.redis.stream import StreamMarks
+from node.state.redrive import Redrive
+from node.state.subscriptions import NO_FILTER, TopicSubscription
+from node.state.transactions import Transactions
+from node.structures.ranges import normalize, subtract
+from replication.machine.interface import STEP_ITEMS, Steps, gather_steps, run_steps
+
+
+class Importable(State, Protocol):
+    """Implemented by `PartitionState`, which documents the members."""
+
+    is_queue: bool
+    log_time_ms: int
+    rewound: TimeShift | None
+    imported: ImportProgress
+    producers: ProducerTable
+    forward_dedup: ForwardDedupTable
+    dedup: DedupTable
+    stream_marks: StreamMarks
+
+    @classmethod
+    def restored(cls, snapshot: bytes) -> Steps[Importable]: ...
+    def adopt(self, other: Any) -> object: ...
+
+
+class SnapshotDecoder:
+    """Decodes an imported snapshot once. A task runs it ahead, and IMPORT_FINISH runs whatever is left."""
+
+    def __init__(self, work: Steps[Importable]) -> None:
+        self._work = work
+        self._outcome: Importable | Exception | None = None
+
+    def steps(self) -> Steps[Importable | Exception]:
+        while self._outcome is None:
+            try:
+                next(self._work)
+            except StopIteration as end:
+                self._outcome = end.value
+            except Exception as error:  # the snapshot came from a client, so decoding can fail in any way
+                self._outcome = error
+            yield
+        return self._outcome
+
+
+def decoder_of(state: Importable) -> SnapshotDecoder:
+    progress = state.imported
+    if progress.decoder is None:
+        progress.decoder = SnapshotDecoder(_decode(state.restored, b"".join(progress.chunks), progress.end))
+    decoder: SnapshotDecoder = progress.decoder
+    return decoder
+
+
+@command(Command.IMPORT_BEGIN, since=6)
+def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int, /) -> None:
+    """Begin an import. Batches up to `finish` keep their exported offsets."""
+    state.imported = ImportProgress(export_id, snapshot_bytes, is_active=True)
+
+
+@command(Command.IMPORT_CHUNK, since=6)
+def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> None:
+    state.imported.chunks.append(chunk)
+
+
+@command(Command.IMPORT_FINISH, since=6)
+def finish(state: Importable, _: int, log_time_ms: int) -> None:
+    """Replace the state with the imported one, except for what follows this cluster's catalogue."""
+    imported = run_steps(decoder_of(state).steps())
+    if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
+        raise imported
+    imported.imported = ImportProgress(state.imported.export_id)
+    imported.log_time_ms, imported.rewound = max(imported.log_time_ms, log_time_ms), None
+    imported.barrier_version, imported.usage, imported.discards = (
+        state.barrier_version,
+        state.usage,
+        state.discards,
+    )
+    imported.outbox.target = state.outbox.target
+    _match_subscriptions(imported, state)
+    for name, shared in imported.shared.items():
+        shared.rules = state.shared[name].rules if name in state.shared else Rules()
+    state.adopt(imported)
+
+
+def _match_subscriptions(imported: Importable, state: Importable) -> None:
+    """Keep the subscriptions that exist here, under their ids. One without imported state gets every record."""
+    exported, imported.topic_subscriptions = imported.topic_subscriptions, {}
+    for name in exported:
+        del imported.shared[name]
+    for name, own in state.topic_subscriptions.items():
+        found, has_filter = exported.get(name), own.filtered_until != NO_FILTER
+        if found is None or has_filter != (found.filtered_until != NO_FILTER):
+            start = imported.start_offset
+            found = TopicSubscription(0, SharedSubscription(start), start if has_filter else NO_FILTER)
+        found.subscription_id, found.outbox.target = own.subscription_id, own.outbox.target
+        imported.topic_subscriptions[name], imported.shared[name] = found, found.shared
+        imported.transactions.reset_subscription(name)
+
+
+def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end: int) -> Steps[Importable]:
+    state = yield from restored(snapshot)
+    if state.next_offset < end:
+        raise ValueError(f"it ends at offset {state.next_offset}, before its batches")
+    state.producers, state.forward_dedup, state.redrive = ProducerTable(), ForwardDedupTable(), Redrive()
+    state.stream_marks.requests.clear()
+    state.stream_groups.forget_requests()
+    for shared in state.shared.values():
+        shared.rules = Rules()  # so that no requeue below dead-letters a record
+    yield from _end_transactions(state)
+    state.outbox = yield from _unsent(state.outbox)
+    for subscribed in state.topic_subscriptions.values():
+        subscribed.outbox, subscribed.redriven = (yield from _unsent(subscribed.outbox)), {}
+    for name, shared in state.shared.items():
+        yield from _release(shared, (state.topic_subscriptions.get(name) or state).outbox, state.log_time_ms)
+    return state
+
+
+def _end_transactions(state: Importable) -> Steps[None]:
+    """Abort the open transactions, unless their commit had begun, and forget all producer fences."""
+    exported = state.transactions
+    for producer_id, each in sorted(exported.open.items()):
+        while exported.end(state.log_time_ms, producer_id, each.epoch, False, 0, STEP_ITEMS):
+            yield
+        yield
+    state.transactions = Transactions(state.is_queue, state.shared, state.dedup)
+    yield from state.transactions.restore((yield from gather_steps([[], exported.aborted.snapshot(), []])))
+
+
+def _unsent(exported: Outbox) -> Steps[Outbox]:
+    """Return an outbox with the same dead letters, none of which is routed or sent yet."""
+    outbox = Outbox()
+    routed = (each.entry for batch in exported.routed.unfinished() for each in batch.ranges)
+    for first, last, reason, log_time_ms, error in chain(routed, exported.entries()):
+        outbox.add([(first, last, reason)], log_time_ms, error)
+        yield
+    return outbox
+
+
+def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> Steps[None]:
+    """Requeue leased records without counting toward `max_deliveries`, and unlock those of a redrive."""
+    window, leased, moving = shared.window, [], []
+    for number, (first, last, record) in enumerate(window.states):
+        if record.kind == LEASED:
+            leased.append((first, last, record))
+        elif record.kind == DEAD_LETTER_PENDING:
+            moving.append((first, last))
+        if number % STEP_ITEMS == 0:
+            yield
+    for first, last, record in leased:
+        window.leave(first, last, record)
+        window.enter(first, last, returned(record._replace(excused=record.excused + 1), log_time_ms))
+        yield
+    for first, last in subtract(normalize(moving), normalize(outbox.ranges())):
+        unlock_from_redrive(shared, first, last)
+        yield

@@ -1,0 +1,89 @@
+"""Command handlers that requeue records after a deadline, a consumer disconnect or a node restart.
+
+The `_step` variants do a bounded amount of work and return True if more may remain.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.delivery.lease_owners import connection_of
+from node.delivery.record_state import Loss
+from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
+from node.state.commands.declaration import budget_cost, command
+from node.state.commands.interface import State
+
+
+@command(Command.DUE, step=Command.DUE_STEP)
+def due(state: State, _: int, log_time_ms: int) -> None:
+    """Process lease timeouts, ended delays and expired TTLs."""
+    for shared in state.shared.values():
+        shared.due(log_time_ms)
+
+
+@command(Command.DUE_STEP, since=5, cost=budget_cost)
+def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
+    loss, runs = _loss_and_runs(step)
+    for shared in _in_order(state):
+        runs -= shared.due_runs(log_time_ms, runs, loss)[1]
+    return runs <= 0
+
+
+@command(Command.CONSUMER_GONE, step=Command.CONSUMER_GONE_STEP)
+def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> None:
+    """Requeue the consumer's records in every subscription."""
+    state.usage.detach(log_time_ms, consumer)
+    for shared in state.shared.values():
+        shared.consumer_gone(log_time_ms, consumer)
+
+
+@command(Command.CONSUMER_GONE_STEP, since=5, cost=budget_cost)
+def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /, *step: Any) -> bool:
+    loss, runs = _loss_and_runs(step)
+    state.usage.detach(log_time_ms, consumer)
+    for shared in _in_order(state):
+        runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
+    return runs <= 0
+
+
+@command(Command.NODE_RESTARTED, step=Command.NODE_RESTARTED_STEP)
+def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int, /) -> None:
+    """Requeue the records that were leased through the node's earlier incarnations."""
+    for shared in state.shared.values():
+        for consumer in shared.window.leases.connected():
+            if _is_stale(consumer, node, incarnation):
+                shared.consumer_gone(log_time_ms, consumer)
+    for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
+        state.usage.detach(log_time_ms, consumer)
+
+
+@command(Command.NODE_RESTARTED_STEP, since=5, cost=budget_cost)
+def node_restarted_step(
+    state: State, _: int, log_time_ms: int, node: int, incarnation: int, /, *step: Any
+) -> bool:
+    loss, runs = _loss_and_runs(step)
+    for shared in _in_order(state):
+        for consumer in shared.window.leases.connected():
+            if _is_stale(consumer, node, incarnation):
+                runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
+    if runs > 0:
+        for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
+            state.usage.detach(log_time_ms, consumer)
+    return runs <= 0
+
+
+def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
+    """Decode a command's last arguments: how the leases ended (absent before level 6) and the work limit."""
+    return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
+
+
+def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
+    """Return whether the consumer connected through `node` before that node restarted as `incarnation`."""
+    connection = connection_of(consumer)
+    return bool(connection) and connection[0] == node and connection[1] < incarnation
+
+
+def _in_order(state: State) -> list[SharedSubscription]:
+    """Return the subscriptions sorted by name, so that all replicas process them in the same order."""
+    return [state.shared[name] for name in sorted(state.shared)]

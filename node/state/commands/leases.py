@@ -1,0 +1,176 @@
+"""Command handlers that lease records to consumers and settle those leases."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from node.delivery import claim, visibility
+from node.delivery.discard_counts import UNDECODABLE
+from node.delivery.lease_owners import is_sqs_owner
+from node.delivery.record_state import FREE, LEASED
+from node.delivery.subscription import LeaseItem, Settled
+from node.records.entries import Command
+from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
+from node.state.commands.interface import Ranges, State
+
+
+def _lease_cost(costs: Costs, subscription: str, consumer: str, lease_ms: int, ranges: Ranges, *_: object) -> int:
+    return sum([costs(subscription, first, last) for first, last in ranges])
+
+
+@command(Command.LEASE, cost=_lease_cost)
+def lease(
+    state: State,
+    lease_id: int,
+    log_time_ms: int,
+    subscription: str,
+    consumer: str,
+    lease_ms: int,
+    ranges: Ranges,
+    whole_groups: bool = False,
+    large: bool = False,
+    /,
+) -> tuple[int, list[tuple[int, int, int]]]:
+    """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges.
+
+    `whole_groups` (level 6) allows several records of a message group.
+    """
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return lease_id, []
+    if is_sqs_owner(consumer):
+        visibility.dead_letter_exhausted(shared, ranges)
+    grant = shared.lease_groups if whole_groups else shared.lease
+    runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
+    return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
+
+
+@command(Command.CLAIM, since=5, cost=ENTRY_RANGES_MAX)
+def claim_idle(
+    state: State,
+    lease_id: int,
+    log_time_ms: int,
+    subscription: str,
+    consumer: str,
+    lease_ms: int,
+    ranges: Ranges,
+    idle_ms: int,
+    limit: int,
+    count_delivery: bool,
+    /,
+) -> tuple[int, list[tuple[int, int, int]]]:
+    """Take over other consumers' idle leases, and return as `lease` does. Empty ranges match any record."""
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return lease_id, []
+    return lease_id, claim.claim(
+        shared, log_time_ms, lease_id, consumer, ranges, lease_ms, idle_ms, limit, count_delivery
+    )
+
+
+@command(Command.MAKE_DURABLE, since=5, cost=_lease_cost)
+def make_durable(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription: str,
+    consumer: str,
+    lease_ms: int,
+    ranges: Ranges,
+    lease_id: int,
+    leased_ms: int,
+    /,
+) -> None:
+    """Replicate a soft lease, which only the leader knew."""
+    state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
+
+
+@command(Command.ACK, settles=True)
+def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.ack(log_time_ms, items) if shared else _all_lost(items)
+
+
+@command(Command.ACK_DELIVERED, since=6, settles=True)
+def ack_delivered(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
+) -> Settled:
+    """Acknowledge records whatever became of their leases. Those that are being moved or are locked stay."""
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return _all_lost(items)
+    window, count = shared.window, 0
+    for _, first, last in items:
+        for low, high, record in window.runs(first, last):
+            if record.deliveries and (record.kind == LEASED or record.kind in FREE):
+                shared.history.ack(log_time_ms, low, high, record)
+                window.leave(low, high, record)
+                window.finish(low, high)
+                count += high - low + 1
+    return Settled(count, [])
+
+
+@command(Command.ACK_SOFT, since=5, settles=True)
+def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
+    """Acknowledge records that were delivered under soft leases."""
+    return state.shared[subscription].ack_soft(log_time_ms, items)
+
+
+@command(Command.RETURN, settles=True)
+def return_(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], delay_ms: int, /
+) -> Settled:
+    """Requeue leased records."""
+    shared = state.shared.get(subscription)
+    return shared.return_(log_time_ms, items, delay_ms) if shared else _all_lost(items)
+
+
+@command(Command.RELEASE, since=6, settles=True)
+def release(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
+    """Requeue leased records without counting the delivery."""
+    shared = state.shared.get(subscription)
+    return shared.return_(log_time_ms, items, count_delivery=False) if shared else _all_lost(items)
+
+
+@command(Command.EXTEND, settles=True)
+def extend(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], lease_ms: int, /
+) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
+
+
+@command(Command.SET_VISIBILITY, since=7, settles=True)
+def set_visibility(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /
+) -> Settled:
+    """Like `extend`, or `return_` for 0, but also after the leases have ended."""
+    shared = state.shared.get(subscription)
+    return visibility.set_visibility(shared, log_time_ms, items, hidden_ms) if shared else _all_lost(items)
+
+
+@command(Command.REJECT, since=4, settles=True)
+def reject(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], error: str = "", /
+) -> Settled:
+    """Dead-letter or discard records that their consumer rejected. `error` needs level 6."""
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return _all_lost(items)
+    settled = shared.reject(log_time_ms, items)
+    state.collect_dead_letters(subscription, log_time_ms, error)
+    return settled
+
+
+@command(Command.DROP_UNDECODABLE, since=6)
+def drop_undecodable(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
+) -> None:
+    """Like `ack`, but count the records as discarded."""
+    shared = state.shared.get(subscription)
+    if shared is not None:
+        shared.dropped_now[UNDECODABLE] += shared.ack(log_time_ms, items).records
+
+
+def _all_lost(items: Sequence[LeaseItem]) -> Settled:
+    return Settled(0, [(first, last) for _, first, last in items])

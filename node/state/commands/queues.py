@@ -1,0 +1,139 @@
+"""Command handlers for queue settings, purge and overflow."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.delivery import overflow, purge
+from node.delivery.discard_counts import OVERFLOW, PURGED
+from node.delivery.record_state import Rules
+from node.records.entries import Command
+from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
+from node.state.commands.interface import Ranges, State
+from node.state.forward_dedup import NODE_BITS
+from node.state.subscriptions import QUEUE_SUBSCRIPTION
+from node.structures.incremental_free import free_chunk
+
+QueueLimits = tuple[int | None, int | None]
+"""A queue's (maximum records, maximum bytes). None means unlimited."""
+
+
+@command(Command.CONFIGURE)
+def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: list[Any], /) -> None:
+    """Set a queue's dead-letter rules."""
+    if subscription in state.shared:
+        state.shared[subscription].rules = Rules(*rules)
+
+
+@command(Command.SETTINGS_BARRIER, since=5)
+def settings_barrier(state: State, _: int, log_time_ms: int, version: int, /) -> None:
+    """Require leaders of this partition to have the settings of at least catalogue `version` before serving."""
+    state.barrier_version = max(state.barrier_version, version)
+
+
+@command(Command.COUNT_DISCARDS, since=7)
+def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, total: int, /) -> None:
+    """Count the messages that a run of a node has dropped because the queue was full."""
+    node, known = incarnation >> NODE_BITS, state.discards.node_totals
+    newest, counted = known.get(node, (0, 0))
+    if (incarnation, total) > (newest, counted):
+        known[node] = incarnation, total
+        state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += total - (counted if incarnation == newest else 0)
+
+
+@command(Command.PURGE, since=5, cost=ENTRY_RANGES_MAX)
+def purge_step(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription: str,
+    first: int,
+    before: int,
+    leased: bool,
+    reason: str = PURGED,
+    /,
+) -> tuple[int, int, bool]:
+    """Drop a chunk of [first, before), including leased records if `leased`. `reason` needs level 6.
+
+    Return (records dropped, offset to resume at, whether the purge is complete).
+    """
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return 0, before, True
+    before = min(before, state.next_offset)
+    dropped, until = purge.purge(shared, log_time_ms, first, before, leased)
+    shared.dropped_now[reason] += dropped
+    if shared.garbage:
+        free_chunk(shared.garbage)
+    return dropped, until, until >= before and not shared.garbage
+
+
+@command(Command.FORGET_DEDUP_IDS, since=7)
+def forget_dedup_ids(state: State, _: int, log_time_ms: int) -> None:
+    state.dedup.clear()
+
+
+def _oldest_cost(costs: Costs, subscription: str, records: int, *_: Any) -> int:
+    return min(int(records), ENTRY_RANGES_MAX)  # each record may be a separate range
+
+
+@command(Command.DROP, cost=_oldest_cost)
+def drop(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription: str,
+    records: int,
+    before: int,
+    limits: QueueLimits | None = None,
+    /,
+) -> None:
+    """Drop the oldest unleased records below `before` until the queue is within `limits`.
+
+    Entries from before level 5 have no limits. They drop `records` records, which may include records with
+    attributes past `before`.
+    """
+    shared = state.shared[subscription]
+    shared.dropped_now[OVERFLOW] += overflow.drop_oldest(
+        shared, log_time_ms, *_surplus(state, subscription, records, before, limits)
+    )
+
+
+@command(Command.DEAD_LETTER, cost=_oldest_cost)
+def dead_letter(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    subscription: str,
+    records: int,
+    before: int,
+    limits: QueueLimits | None = None,
+    /,
+) -> None:
+    """Like `drop`, but put the records into the dead-letter outbox."""
+    overflow.dead_letter_oldest(
+        state.shared[subscription], log_time_ms, *_surplus(state, subscription, records, before, limits)
+    )
+
+
+def _evict_cost(costs: Costs, subscription: str, ranges: Ranges, dead_letters: bool) -> int:
+    return sum(costs(subscription, first, last) for first, last in ranges)
+
+
+@command(Command.EVICT, since=7, cost=_evict_cost)
+def evict(
+    state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, dead_letters: bool, /
+) -> None:
+    """Drop or dead-letter the ready records in the ranges, in this order."""
+    shared = state.shared[subscription]
+    shared.dropped_now[OVERFLOW] += overflow.evict(shared, log_time_ms, ranges, dead_letters)
+
+
+def _surplus(
+    state: State, subscription: str, records: int, before: int, limits: QueueLimits | None
+) -> tuple[int, int]:
+    """Return how many of the oldest records to evict, and the offset that they all lie below."""
+    before = min(before, state.next_offset)
+    if limits is None:
+        return records, before
+    return overflow.count_evictable(state.shared[subscription], state.surplus_records(*limits), before), before

@@ -1,0 +1,1 @@
+"""Commands on a topic partition as a Redis stream."""

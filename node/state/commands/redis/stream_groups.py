@@ -1,0 +1,342 @@
+"""The STREAM_GROUP command, which changes a stream's consumer groups.
+
+The state machine does not know the IDs of stored entries, so the leader looks them up and passes (ID, offset)
+pairs. A result is [Status, value]. An operation that fails has changed no cursor and no pending entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from itertools import islice
+from typing import Any
+
+from node.records.entries import Command
+from node.state.commands.declaration import ENTRY_RANGES_MAX, command
+from node.state.commands.interface import State
+from node.state.redis.pending_entries import PendingEntry
+from node.state.redis.stream_groups import (
+    COMMAND_ENTRIES_MAX,
+    GroupLimits,
+    StreamConsumer,
+    StreamGroup,
+    advance,
+)
+from replication.machine.interface import NewerVersion
+
+DELIVERIES_MAX = (1 << 63) - 1
+SCANS_PER_CLAIM = 10
+"""Pending entries that AUTO_CLAIM examines for each one that it may claim."""
+
+Pairs = Sequence[Sequence[int]]
+"""[[ID, offset], ...]."""
+
+
+class Operation(IntEnum):
+    """The function of the same name documents each. Never reuse a number."""
+
+    CREATE = 1
+    SET_ID = 2
+    DESTROY = 3
+    CREATE_CONSUMER = 4
+    DELETE_CONSUMER = 5
+    READ = 6
+    READ_HISTORY = 7
+    ACK = 8
+    CLAIM = 9
+    AUTO_CLAIM = 10
+    NACK = 11
+
+
+class Status(IntEnum):
+    OK = 0
+    NO_GROUP = 1
+    STALE = 2
+    """The cursor moved, or the entries were deleted, after the leader chose them. It must choose again."""
+    FORGOTTEN = 3
+    """The request may have been applied before, but its result is no longer remembered."""
+    TOO_MANY_GROUPS = 4
+    TOO_MANY_CONSUMERS = 5
+    TOO_MANY_PENDING = 6
+
+
+class _Refused(Exception):
+    def __init__(self, status: Status) -> None:
+        self.status = status
+
+
+@dataclass(slots=True)
+class _Call:
+    """What every operation needs."""
+
+    state: State
+    name: bytes
+    now_ms: int
+    limits: GroupLimits
+
+    @property
+    def group(self) -> StreamGroup:
+        group = self.state.stream_groups.groups.get(self.name)
+        if group is None:
+            raise _Refused(Status.NO_GROUP)
+        return group
+
+    def consumer(self, name: bytes) -> StreamConsumer:
+        """Find or create a consumer, and mark it as seen."""
+        consumers = self.group.consumers
+        if name not in consumers:
+            if len(consumers) >= self.limits.consumers:
+                raise _Refused(Status.TOO_MANY_CONSUMERS)
+            consumers[name] = StreamConsumer(self.now_ms)
+        consumers[name].seen_ms = self.now_ms
+        return consumers[name]
+
+    def require_room(self, pairs: Pairs) -> None:
+        pending = self.group.pending
+        added = sum(entry_id not in pending for entry_id, _ in pairs)
+        if added and len(pending) + added > self.limits.pending:
+            raise _Refused(Status.TOO_MANY_PENDING)
+
+    def wake_readers(self) -> None:
+        self.state.stream_groups.version += 1
+
+
+@command(Command.STREAM_GROUP, since=6, cost=ENTRY_RANGES_MAX // 10)
+def apply(
+    state: State,
+    _: int,
+    now_ms: int,
+    request: Sequence[int],
+    operation: int,
+    name: bytes,
+    arguments: list[Any],
+    limits: Sequence[int] = (),
+    /,
+) -> list[Any]:
+    """Apply an `Operation`. Its cost depends on the pending entries, and is usually small."""
+    if operation not in _OPERATIONS:
+        raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")
+    results, request_id = state.stream_groups.results, (request[0], request[1])
+    if results.may_be_applied(request_id):
+        return results.result(request_id) or [Status.FORGOTTEN, None]
+    try:
+        result = [Status.OK, _OPERATIONS[operation](_Call(state, name, now_ms, GroupLimits(*limits)), *arguments)]
+    except _Refused as refused:
+        return [refused.status, None]
+    results.record(request_id, result, now_ms)
+    return result
+
+
+def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
+    """Create a group as `set_id` positions it. Return False if it exists."""
+    groups = call.state.stream_groups.groups
+    if call.name in groups:
+        return False
+    if len(groups) >= call.limits.groups:
+        raise _Refused(Status.TOO_MANY_GROUPS)
+    groups[call.name] = StreamGroup(0, None)
+    set_id(call, last_id, entries_read)
+    return True
+
+
+def set_id(call: _Call, last_id: int | None, entries_read: int | None) -> None:
+    """Move the cursor, to the end of the stream for None. Pending entries stay."""
+    group, stream = call.group, call.state.stream
+    group.last_id = stream.last_id if last_id is None else last_id
+    group.entries_read = None if entries_read is None else min(entries_read, stream.entries_added)
+    call.wake_readers()
+
+
+def destroy(call: _Call) -> bool:
+    call.wake_readers()
+    return call.state.stream_groups.groups.pop(call.name, None) is not None
+
+
+def create_consumer(call: _Call, consumer: bytes) -> bool:
+    if consumer in call.group.consumers:
+        return False
+    call.consumer(consumer)
+    return True
+
+
+def delete_consumer(call: _Call, consumer: bytes) -> list[int]:
+    """Discard some of a consumer's pending entries, and the consumer with the last. Return [discarded, left]."""
+    group = call.group
+    ids = list(islice(group.pending.ids(consumer=consumer), COMMAND_ENTRIES_MAX))
+    for entry_id in ids:
+        group.pending.remove(entry_id)
+    left = group.pending.counts.get(consumer, 0)
+    if not left:
+        group.consumers.pop(consumer, None)
+    return [len(ids), left]
+
+
+def claimable(state: State, group: StreamGroup, until_ms: int) -> Iterator[int]:
+    """Iterate over the pending entries that still exist and were delivered by `until_ms`, longest idle first."""
+    for entry_id in group.pending.longest_idle():
+        entry = group.pending[entry_id]
+        if entry.consumer is not None and entry.delivered_ms > until_ms:
+            return
+        if state.stream.is_live(entry.offset):
+            yield entry_id
+
+
+def read(
+    call: _Call, consumer: bytes, count: int, no_ack: bool, min_idle_ms: int | None, after_id: int, new: Pairs
+) -> list[list[int]]:
+    """Deliver idle pending entries if `min_idle_ms` is given, then the `new` entries that follow `after_id`.
+
+    Return [[ID, offset, idle ms, earlier deliveries], ...].
+    """
+    state, group, now_ms = call.state, call.group, call.now_ms
+    if new and (group.last_id != after_id or not any(state.stream.is_live(pair[1]) for pair in new)):
+        raise _Refused(Status.STALE)
+    idle = [] if min_idle_ms is None else list(islice(claimable(state, group, now_ms - min_idle_ms), count))
+    new = [pair for pair in new if state.stream.is_live(pair[1])][: count - len(idle)]
+    if not no_ack:
+        call.require_room(new)
+    reader, rows = call.consumer(consumer), []
+    for entry_id in idle:
+        offset, _, delivered_ms, deliveries = group.pending[entry_id]
+        group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, _one_more(deliveries)))
+        rows.append([entry_id, offset, now_ms - delivered_ms, deliveries])
+    is_first = bool(new) and not state.stream.count(state.start_offset, new[0][1])
+    for entry_id, offset in new:
+        advance(state.stream, group, entry_id, is_first)
+        is_first = False
+        if not no_ack:
+            group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1))
+        rows.append([entry_id, offset, 0, 0])
+    if idle or (new and not no_ack):
+        reader.active_ms = now_ms
+    return rows
+
+
+def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pairs:
+    """Deliver a consumer's own pending entries again. Deleted entries are listed but not counted as delivered."""
+    pending, rows = call.group.pending, []
+    call.consumer(consumer)
+    for entry_id in list(islice(pending.ids(after_id + 1, consumer=consumer), count)):
+        offset, _, _, deliveries = pending[entry_id]
+        if call.state.stream.is_live(offset):
+            pending.put(entry_id, PendingEntry(offset, consumer, call.now_ms, _one_more(deliveries)))
+        rows.append([entry_id, offset])
+    return rows
+
+
+def ack(call: _Call, ids: Sequence[int]) -> int:
+    return sum(map(call.group.pending.remove, ids))
+
+
+def claim(
+    call: _Call,
+    ids: Sequence[int],
+    consumer: bytes,
+    min_idle_ms: int,
+    idle_ms: int | None,
+    delivered_ms: int | None,
+    deliveries: int | None,
+    counts_delivery: bool,
+    last_id: int,
+    forced: Pairs,
+) -> Pairs:
+    """Give idle pending entries to a consumer, and the `forced` ones even if they are not pending."""
+    group, now_ms, offsets, rows = call.group, call.now_ms, {pair[0]: pair[1] for pair in forced}, []
+    call.require_room(forced)
+    claimer = call.consumer(consumer)
+    group.last_id = max(group.last_id, last_id)
+    if idle_ms is not None:
+        delivered_ms = now_ms - idle_ms
+    if delivered_ms is None or not 0 <= delivered_ms <= now_ms:
+        delivered_ms = now_ms
+    for entry_id in ids:
+        entry = group.pending.get(entry_id)
+        if entry is None and entry_id in offsets:
+            entry = PendingEntry(offsets[entry_id], None, 0, 1)
+        if entry is None or not call.state.stream.is_live(entry.offset):
+            group.pending.remove(entry_id)
+        elif is_idle(entry, now_ms, min_idle_ms):
+            counted = _one_more(entry.deliveries) if counts_delivery else entry.deliveries
+            claimed = PendingEntry(
+                entry.offset, consumer, delivered_ms, counted if deliveries is None else deliveries
+            )
+            group.pending.put(entry_id, claimed)
+            claimer.active_ms = now_ms
+            rows.append([entry_id, entry.offset])
+    if rows:
+        call.wake_readers()
+    return rows
+
+
+def auto_claim(
+    call: _Call, consumer: bytes, min_idle_ms: int, first_id: int, count: int, counts_delivery: bool
+) -> list[Any]:
+    """Scan from `first_id`, claiming idle entries and dropping deleted ones.
+
+    Return [claimed pairs, dropped IDs, the next ID to scan or 0].
+    """
+    pending, claimer, now_ms = call.group.pending, call.consumer(consumer), call.now_ms
+    claimed: list[list[int]] = []
+    dropped: list[int] = []
+    next_id = 0
+    for scanned, entry_id in enumerate(pending.ids(first_id)):
+        if scanned == count * SCANS_PER_CLAIM or len(claimed) + len(dropped) == count:
+            next_id = entry_id
+            break
+        entry = pending[entry_id]
+        if not call.state.stream.is_live(entry.offset):
+            dropped.append(entry_id)
+        elif is_idle(entry, now_ms, min_idle_ms):
+            claimed.append([entry_id, entry.offset])
+    ack(call, dropped)
+    for entry_id, offset in claimed:
+        deliveries = pending[entry_id].deliveries
+        pending.put(
+            entry_id,
+            PendingEntry(offset, consumer, now_ms, _one_more(deliveries) if counts_delivery else deliveries),
+        )
+        claimer.active_ms = now_ms
+    return [claimed, dropped, next_id]
+
+
+def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool, forced: Pairs) -> int:
+    """Take entries from their consumers and make them claimable at once. Return how many.
+
+    The delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`.
+    """
+    pending, offsets, released = call.group.pending, {pair[0]: pair[1] for pair in forced}, 0
+    call.require_room(forced)
+    for entry_id in ids:
+        entry = pending.get(entry_id)
+        if entry is None and entry_id in offsets:
+            entry = PendingEntry(offsets[entry_id], None, 0, 0)
+        if entry is not None:
+            count = max(0, entry.deliveries - uncounts) if deliveries is None else deliveries
+            pending.put(entry_id, PendingEntry(entry.offset, None, 0, count))
+            released += 1
+    call.wake_readers()
+    return released
+
+
+def is_idle(entry: PendingEntry, now_ms: int, min_idle_ms: int) -> bool:
+    return entry.consumer is None or now_ms - entry.delivered_ms >= min_idle_ms
+
+
+def _one_more(deliveries: int) -> int:
+    return min(deliveries + 1, DELIVERIES_MAX)
+
+
+_OPERATIONS: dict[int, Callable[..., Any]] = {
+    Operation.CREATE: create,
+    Operation.SET_ID: set_id,
+    Operation.DESTROY: destroy,
+    Operation.CREATE_CONSUMER: create_consumer,
+    Operation.DELETE_CONSUMER: delete_consumer,
+    Operation.READ: read,
+    Operation.READ_HISTORY: read_history,
+    Operation.ACK: ack,
+    Operation.CLAIM: claim,
+    Operation.AUTO_CLAIM: auto_claim,
+    Operation.NACK: nack,
+}

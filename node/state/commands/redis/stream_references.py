@@ -1,0 +1,138 @@
+"""Deletes and trims that take account of a stream's consumer groups.
+
+A group references the entries that it has not read yet, and those that it has pending.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Sequence
+from enum import IntEnum
+from itertools import filterfalse, groupby, islice
+from typing import Any, NamedTuple
+
+from node.records.entries import Command
+from node.records.redis.stream_ids import Trim
+from node.state.commands.declaration import command
+from node.state.commands.interface import State
+from node.structures.ranges import Range, count, subtract
+
+STEP_ENTRIES = 200
+"""Maximum entries that one command deletes by ID, and pending entries that one step of a trim examines."""
+HEAD_OFFSETS = 10_000
+"""How far one delete moves the start offset over deleted entries."""
+
+
+class References(IntEnum):
+    """What a delete does about references. The values are those of `Trim.ref`."""
+
+    KEEP = 0
+    DELETE = 1
+    ACKED = 2
+    """Keep the entries that are referenced."""
+
+
+class Outcome(IntEnum):
+    NOT_FOUND = -1
+    DELETED = 1
+    REFERENCED = 2
+
+
+class TrimPosition(NamedTuple):
+    """Where a step of a trim begins: no entry at or after `offset` has a lower ID than `first_id`."""
+
+    first_id: int
+    offset: int
+
+
+class TrimStep(NamedTuple):
+    ranges: list[Range]
+    """The offsets to remove."""
+    pending: dict[int, int]
+    """The IDs of the examined pending entries, by offset."""
+    following: TrimPosition | None
+
+
+@command(Command.STREAM_DELETE_REFERENCES, since=6)
+def delete(
+    state: State, _: int, now_ms: int, request: Sequence[int], ref: int, group: bytes | None, entries: list[Any], /
+) -> list[int] | None:
+    """Delete entries, given as [ID, offset or None]. With `group`, ack them first, and skip those not pending.
+
+    Return an Outcome for each, or None for a retry whose result is no longer remembered.
+    """
+    results, request_id = state.stream_groups.results, (request[0], request[1])
+    if results.may_be_applied(request_id):
+        remembered: list[int] | None = results.result(request_id)
+        return remembered
+    outcomes = [int(_delete_one(state, ref, group, *entry)) for entry in entries]
+    results.record(request_id, outcomes, now_ms)
+    if Outcome.DELETED in outcomes:  # frees the disk space of a stream that is consumed like a queue
+        end = min(state.last_stable_offset, state.start_offset + HEAD_OFFSETS)
+        live = state.stream.live(state.start_offset, end)
+        state.trim(live[0][0] if live else end)
+    return outcomes
+
+
+def _delete_one(state: State, ref: int, group: bytes | None, entry_id: int, offset: int | None) -> Outcome:
+    groups = state.stream_groups
+    if group is not None and not groups.ack(group, entry_id):
+        return Outcome.NOT_FOUND
+    if ref == References.ACKED and groups.is_referenced(entry_id):
+        return Outcome.REFERENCED
+    if ref == References.DELETE:
+        groups.drop_references(entry_id)
+    existed = offset is not None and state.stream.delete([(offset, entry_id)])[0]
+    return Outcome.DELETED if existed or group is not None else Outcome.NOT_FOUND
+
+
+def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> TrimStep:
+    """Choose what one step of a trim removes below the offset `end`, without changing anything."""
+    stream, groups = state.stream, state.stream_groups.groups.values()
+    budget = stream.length if trim.max_length is None else stream.length - trim.max_length
+    budget = min(budget, trim.limit or budget)
+    if budget <= 0:
+        return TrimStep([], {}, None)
+    merged = heapq.merge(*(group.pending.ids(position.first_id) for group in groups))
+    ids = [entry_id for entry_id, _ in islice(groupby(merged), STEP_ENTRIES)]
+    pending = {group.pending[each].offset: each for group in groups for each in ids if each in group.pending}
+    following = None
+    if len(ids) == STEP_ENTRIES and max(pending) + 1 < end:
+        end = max(position.offset, max(pending) + 1)
+        following = TrimPosition(ids[-1] + 1, end)
+    kept = [(offset, offset) for offset in sorted(pending)] if trim.ref == References.ACKED else []
+    ranges: list[Range] = []
+    live = list(islice(stream.live(position.offset, end), budget + len(kept)))
+    for first, last in subtract(live, kept):
+        ranges.append((first, min(last, first + budget - 1)))
+        budget -= last - first + 1
+        if budget <= 0:
+            return TrimStep(ranges, pending, None)
+    return TrimStep(ranges, pending, following)
+
+
+@command(Command.STREAM_TRIM_REFERENCES, since=6)
+def trim(
+    state: State, _: int, now_ms: int, fields: list[Any], position: Sequence[int], end: int, read_id: int, /
+) -> tuple[int, TrimPosition | None]:
+    """Apply one step of a trim. The leader chose `end` for groups that had all read up to `read_id`.
+
+    Return the number of removed entries, and where the next step begins.
+    """
+    rule, groups, stream = Trim(*fields), state.stream_groups, state.stream
+    if any(group.last_id < read_id for group in groups.groups.values()):
+        return 0, None
+    ranges, pending, following = plan_trim(state, rule, TrimPosition(*position), end)
+    if not ranges:
+        return 0, following
+    length, stop = stream.length, ranges[-1][1] + 1
+    survivors = subtract(stream.live(0, stop), ranges)
+    referenced = list(filter(stream.is_live, pending)) if rule.ref == References.DELETE else []
+    state.trim(survivors[0][0] if survivors else stop)
+    inner = [each for each in ranges if each[0] >= state.start_offset]
+    if inner and not state.compaction.is_full:
+        state.compaction.add_gaps(inner)
+    for offset in filterfalse(stream.is_live, referenced):
+        groups.drop_references(pending[offset])
+    removed = length - stream.length
+    return removed, following if removed == count(ranges) else None

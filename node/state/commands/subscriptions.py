@@ -1,0 +1,163 @@
+"""Command handlers that create, configure, delete, seek and filter a topic's shared subscriptions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.delivery.discard_counts import DEAD_LETTER_UNSET, SEEK, skipped_by_seek
+from node.delivery.record_state import Rules
+from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
+from node.state.commands.dead_letters import DISCARD_RUNS_MAX
+from node.state.commands.declaration import ENTRY_RANGES_MAX, command
+from node.state.commands.interface import State
+from node.state.subscriptions import NO_FILTER, TopicSubscription
+
+
+@command(Command.SUBSCRIBE)
+def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int, /) -> None:
+    """Create a shared subscription without a catalogue id."""
+    if subscription not in state.shared:
+        state.shared[subscription] = SharedSubscription(max(offset, state.start_offset))
+        state.transactions.reset_subscription(subscription)
+
+
+@command(Command.CREATE_SUBSCRIPTION, since=5)
+def create(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    name: str,
+    subscription_id: int,
+    offset: int,
+    rules: list[Any],
+    has_filter: bool,
+    /,
+) -> bool:
+    """Create a subscription, replacing an older one of the same name. Return whether it was created."""
+    subscription = state.topic_subscriptions.get(name)
+    if subscription is not None and subscription.subscription_id >= subscription_id:
+        return False
+    if subscription is not None:
+        state.discards.delete(name, subscription.shared, state.next_offset)
+    at = _clamp(state, offset)
+    shared = state.shared[name] = SharedSubscription(at)
+    shared.rules = Rules(*rules)
+    state.topic_subscriptions[name] = TopicSubscription(subscription_id, shared, at if has_filter else NO_FILTER)
+    state.transactions.reset_subscription(name)
+    state.subscriptions_changed = True
+    return True
+
+
+@command(Command.CONFIGURE_SUBSCRIPTION, since=6)
+def configure(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    name: str,
+    subscription_id: int,
+    rules: list[Any],
+    queue: str,
+    version: int,
+    /,
+) -> None:
+    """Apply settings, unless they are older than the current ones.
+
+    Without a dead-letter queue, each call discards some pending dead letters.
+    """
+    subscription = _find(state, name, subscription_id)
+    if subscription is None:
+        return
+    shared, outbox, budget = subscription.shared, subscription.outbox, DISCARD_RUNS_MAX
+    if version > outbox.target.version:
+        shared.rules = Rules(*rules)
+        outbox.set_subscription_target(queue, version)
+    while outbox and not outbox.target.queue and budget > 0:
+        dropped = outbox.pop()
+        budget -= max(1, shared.cost(*dropped))
+        shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
+
+
+@command(Command.DELETE_SUBSCRIPTION, since=5)
+def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, /) -> bool:
+    """Delete a subscription, unless a newer one has its name."""
+    subscription = state.topic_subscriptions.get(name)
+    if subscription is None or subscription.subscription_id > subscription_id:
+        return False
+    state.discards.delete(name, subscription.shared, state.next_offset)
+    del state.topic_subscriptions[name], state.shared[name]
+    state.subscriptions_changed = True
+    return True
+
+
+@command(Command.SEEK, since=5)
+def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int, /) -> int | None:
+    """Restart a subscription at an offset."""
+    subscription = _find(state, name, subscription_id)
+    if subscription is None:
+        return None
+    at = _clamp(state, offset)
+    subscription.shared.dropped_now[SEEK] += skipped_by_seek(subscription.shared, at)
+    subscription.shared.seek(at)
+    subscription.shared.window.filtered_until = NO_FILTER if subscription.filtered_until == NO_FILTER else at
+    state.transactions.reset_subscription(name)
+    return at
+
+
+@command(Command.FILTER, since=5, cost=ENTRY_RANGES_MAX)
+def apply_filter(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    name: str,
+    subscription_id: int,
+    first: int,
+    end: int,
+    unmatched: list[list[int]],
+    /,
+) -> bool:
+    """Mark [first, end) as filtered, and drop the ranges that do not match."""
+    subscription = _find(state, name, subscription_id)
+    if subscription is None or subscription.filtered_until != first:
+        return False  # a seek or trim happened after the leader scanned these records
+    for low, high in unmatched:
+        # They may be leased, by a selection made for an earlier subscription of the same name.
+        subscription.shared.drop(log_time_ms, high, low, leased=True)
+    subscription.shared.window.advance_filter(end)
+    return True
+
+
+@command(Command.TOPIC_DEAD_LETTERED, since=5)
+def dead_lettered(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    name: str,
+    subscription_id: int,
+    first: int,
+    last: int,
+    epoch: int | None = None,
+    /,
+) -> bool:
+    """Confirm that the head of a subscription's outbox was stored. `epoch` (level 6) is the batch's."""
+    subscription = _find(state, name, subscription_id)
+    if subscription is None:
+        return False
+    # A batch for an earlier dead-letter queue used none of the current epoch's sequence numbers.
+    if not subscription.outbox.complete(first, last, sent=epoch in (None, subscription.outbox.epoch)):
+        return False
+    subscription.shared.finish_dead_letters(first, last)
+    return True
+
+
+def _find(state: State, name: str, subscription_id: int) -> TopicSubscription | None:
+    found = state.topic_subscriptions.get(name)
+    return found if found is not None and found.subscription_id == subscription_id else None
+
+
+def _clamp(state: State, offset: int) -> int:
+    """Clamp an offset to the log.
+
+    An offset past the end becomes the last stable offset, so open transactions' records are delivered on commit.
+    """
+    return max(offset, state.start_offset) if offset <= state.next_offset else state.last_stable_offset

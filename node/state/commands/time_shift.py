@@ -1,0 +1,89 @@
+"""The command that corrects a partition's log time, and the stored times that follow it.
+
+The times of producers, forwarded requests and transaction fences stay: their tables are bounded by size, and
+remembering an entry for longer is safe.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Protocol
+
+from cluster.model.time_shift import TimeShift
+from node.delivery.history import History
+from node.delivery.record_state import NEVER_MS
+from node.delivery.subscription import SharedSubscription
+from node.records.entries import Command
+from node.state.commands.declaration import command
+from node.state.commands.interface import State
+from node.state.redis.stream import StreamMarks
+from node.state.redis.stream_groups import StreamGroup
+from node.state.time_index import TimeIndex
+
+
+class Shiftable(State, Protocol):
+    """Implemented by `PartitionState`, which documents the members."""
+
+    is_queue: bool
+    log_time_ms: int
+    rewound: TimeShift | None
+    time_index: TimeIndex
+    stream_marks: StreamMarks
+
+
+@command(Command.REWIND_TIME, since=7)
+def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
+    """Move the log time back, with the times that were stored since."""
+    if not state.is_queue and state.next_offset:  # implicit stream IDs follow the log time, and must keep rising
+        state.stream_marks.last_id = state.stream.last_id
+    state.rewound = TimeShift.rewind(log_time_ms, to_ms)
+    _shift(state, state.rewound)
+
+
+@command(Command.UNDO_REWIND, since=7)
+def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
+    """Move the log time and the stored times forward by the size of the last rewind."""
+    if state.rewound is not None:
+        _shift(state, TimeShift(state.rewound.since_ms, -state.rewound.by_ms))
+    state.rewound = None
+
+
+def _shift(state: Shiftable, shift: TimeShift) -> None:
+    first = state.time_index.trim_point(shift.since_ms - 1, 0, None)  # of the records stored at a wrong time
+    state.log_time_ms = shift.of(state.log_time_ms)
+    state.time_index.shift_times(shift.of)
+    state.dedup.shift_times(shift.of)
+    state.usage.counted_ms = shift.of(state.usage.counted_ms)
+    state.compaction.passes = [(until, shift.of(at_ms)) for until, at_ms in state.compaction.passes]
+    for shared in state.shared.values():
+        _shift_subscription(shared, shift, first)
+        shared.history = History()
+        shared.history.since_ms = shared.history.now_ms = state.log_time_ms
+    for each in state.transactions.open.values():
+        each.opened_ms = shift.of(each.opened_ms)
+        each.delayed = deque((low, high, shift.of(at_ms)) for low, high, at_ms in each.delayed)
+        each.dedup_ids = deque((name, offset, shift.of(at_ms)) for name, offset, at_ms in each.dedup_ids)
+    for group in state.stream_groups.groups.values():
+        _shift_stream_group(group, shift)
+
+
+def _shift_subscription(shared: SharedSubscription, shift: TimeShift, first_offset: int) -> None:
+    window = shared.window
+    window.attributes.schedule.shift_times(first_offset, shift.of)
+    window.attributes.expiry.shift_times(first_offset, shift.of)
+    for first, last, record in list(window.states):
+        times = shift.of(record.first_delivery_ms), shift.of(record.leased_ms)
+        until_ms = record.until_ms if record.until_ms == NEVER_MS else min(shift.of(record.until_ms), NEVER_MS)
+        if (*times, until_ms) != (record.first_delivery_ms, record.leased_ms, record.until_ms):
+            window.set_deadline(
+                first, last, record._replace(first_delivery_ms=times[0], leased_ms=times[1]), until_ms
+            )
+
+
+def _shift_stream_group(group: StreamGroup, shift: TimeShift) -> None:
+    for consumer in group.consumers.values():
+        consumer.seen_ms, consumer.active_ms = shift.of(consumer.seen_ms), shift.of(consumer.active_ms)
+        consumer.polled_ms = 0
+    for entry_id in list(group.pending.ids()):
+        entry = group.pending[entry_id]
+        group.pending.put(entry_id, entry._replace(delivered_ms=shift.of(entry.delivered_ms)))

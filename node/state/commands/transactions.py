@@ -1,0 +1,62 @@
+"""Command handlers for a partition's part in a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from node.delivery.subscription import Settled
+from node.records.entries import Command
+from node.state.commands.declaration import Costs, budget_cost, command
+from node.state.commands.interface import State
+from node.state.transactions import UNLIMITED_BUDGET
+from plait.wire.errors import PlaitError
+
+
+@command(Command.BEGIN_TRANSACTION, since=5)
+def begin(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    producer_id: int,
+    epoch: int,
+    until_ms: int,
+    has_parity: bool = False,
+    /,
+) -> PlaitError | None:
+    """Open a transaction, unless `until_ms` has passed. `has_parity` (level 7) selects the higher limits."""
+    return state.transactions.begin(log_time_ms, producer_id, epoch, until_ms, has_parity)
+
+
+def _ack_cost(costs: Costs, producer_id: int, epoch: int, subscription: str, items: list[list[int]]) -> int:
+    return sum(costs(subscription, first, last) for _, first, last in items)
+
+
+@command(Command.ACK_IN_TRANSACTION, since=5, cost=_ack_cost)
+def ack(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    producer_id: int,
+    epoch: int,
+    subscription: str,
+    items: Sequence[Sequence[int]],
+    /,
+) -> Settled | PlaitError:
+    """Acknowledge records if the transaction commits. Never split, because it must be atomic."""
+    return state.transactions.ack(producer_id, epoch, subscription, items)
+
+
+@command(Command.END_TRANSACTION, since=5, cost=budget_cost, step=Command.END_TRANSACTION)
+def end(
+    state: State,
+    _: int,
+    log_time_ms: int,
+    producer_id: int,
+    epoch: int,
+    committed: bool,
+    until_ms: int,
+    budget: int = UNLIMITED_BUDGET,
+    /,
+) -> bool:
+    """Apply one step of a commit or abort, and return whether more remains."""
+    return state.transactions.end(log_time_ms, producer_id, epoch, committed, until_ms, budget)

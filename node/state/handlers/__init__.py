@@ -1,1 +1,0 @@
-"""Handlers of partition commands, grouped by feature."""

@@ -1,0 +1,1 @@
+"""The replicated state of a topic partition as a Redis stream."""

@@ -1,0 +1,107 @@
+"""A stream group's pending entries list (PEL): the entries that were delivered and not acknowledged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from node.records.redis.stream_ids import ID_MAX
+from node.structures.sorted_ints import SortedInts
+from replication.machine.interface import Steps
+from replication.machine.snapshot_rows import pack_rows, sorted_in_steps
+
+_ID_BITS = ID_MAX.bit_length()
+
+
+class PendingEntry(NamedTuple):
+    offset: int
+    consumer: bytes | None
+    """None after a nack, which also sets `delivered_ms` to 0."""
+    delivered_ms: int
+    deliveries: int
+
+
+class PendingEntries:
+    """Pending entries by ID, indexed by consumer and by delivery time."""
+
+    def __init__(self) -> None:
+        self._entries: dict[int, PendingEntry] = {}
+        self._ids = SortedInts()
+        self._owned: dict[bytes | None, SortedInts] = {}
+        self._by_time: SortedInts | None = None  # built on first use, because most groups never need it
+        self.counts: dict[bytes | None, int] = {}
+        """The number of entries of each consumer that has any."""
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __contains__(self, entry_id: int) -> bool:
+        return entry_id in self._entries
+
+    def __getitem__(self, entry_id: int) -> PendingEntry:
+        return self._entries[entry_id]
+
+    def get(self, entry_id: int) -> PendingEntry | None:
+        return self._entries.get(entry_id)
+
+    @property
+    def bounds(self) -> tuple[int, int]:
+        """The lowest and highest ID, or zeros if there are none."""
+        return self._ids.first or 0, self._ids.last or 0
+
+    def ids(self, first: int = 0, last: int = ID_MAX, consumer: bytes | None = None) -> Iterator[int]:
+        """Iterate in order over an inclusive range. The list must not change during iteration."""
+        index = self._ids if consumer is None else self._owned.get(consumer)
+        return iter(()) if index is None else index.between(first, last)
+
+    def longest_idle(self) -> Iterator[int]:
+        """Iterate over the IDs by delivery time. The list must not change during iteration."""
+        if self._by_time is None:
+            self._by_time = SortedInts()
+            for entry_id, entry in self._entries.items():
+                self._by_time.add(_time_key(entry_id, entry))
+        return (key & ID_MAX for key in self._by_time.up_to(self._by_time.last or 0))
+
+    def put(self, entry_id: int, entry: PendingEntry) -> None:
+        previous = self._entries.get(entry_id)
+        if previous is None:
+            self._ids.add(entry_id)
+        else:
+            self._unindex(entry_id, previous)
+        self._entries[entry_id] = entry
+        if entry.consumer not in self._owned:
+            self._owned[entry.consumer], self.counts[entry.consumer] = SortedInts(), 0
+        self._owned[entry.consumer].add(entry_id)
+        self.counts[entry.consumer] += 1
+        if self._by_time is not None:
+            self._by_time.add(_time_key(entry_id, entry))
+
+    def remove(self, entry_id: int) -> bool:
+        """Return whether the entry was pending."""
+        entry = self._entries.pop(entry_id, None)
+        if entry is not None:
+            self._ids.remove(entry_id, entry_id)
+            self._unindex(entry_id, entry)
+        return entry is not None
+
+    def snapshot(self) -> Steps[list[Any]]:
+        """Encode the entries as they are now, in rows of [ID, *PendingEntry]."""
+        return _encode(self._entries.copy())
+
+    def _unindex(self, entry_id: int, entry: PendingEntry) -> None:
+        self._owned[entry.consumer].remove(entry_id, entry_id)
+        self.counts[entry.consumer] -= 1
+        if not self.counts[entry.consumer]:
+            del self._owned[entry.consumer], self.counts[entry.consumer]
+        if self._by_time is not None:
+            key = _time_key(entry_id, entry)
+            self._by_time.remove(key, key)
+
+
+def _time_key(entry_id: int, entry: PendingEntry) -> int:
+    return entry.delivered_ms << _ID_BITS | entry_id
+
+
+def _encode(entries: dict[int, PendingEntry]) -> Steps[list[Any]]:
+    ids = yield from sorted_in_steps(entries)
+    return (yield from pack_rows([entry_id, *entries[entry_id]] for entry_id in ids))

@@ -1,0 +1,192 @@
+"""A topic partition's replicated state as a Redis stream.
+
+The entries are the records that a reader of committed data sees. A delete leaves a compaction gap and a trim moves
+the start offset, so every protocol sees both. IDs stay on disk (node/records/redis/stream_ids.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from node.records.redis.stream_ids import Stamp, Trim, implicit_id
+from node.state.compaction import CompactionState
+from node.state.forward_dedup import NODE_BITS
+from node.state.redis.stream_idempotence import Idempotence
+from node.state.time_index import TimeIndex
+from node.state.transactions import Transactions
+from node.structures.ranges import Range, subtract
+from replication.storage.ranges import count_within
+
+BLOCK_ENTRIES = 100
+"""An approximate trim stops at a multiple of this offset, like Redis with its default node size."""
+_NO_TOKENS = Idempotence().dump()
+
+
+@dataclass(slots=True)
+class StreamMarks:
+    """The part of a stream's state that does not follow from its log. Empty until a Redis client changes it."""
+
+    last_id: int | None = None
+    """None while all records have implicit IDs."""
+    max_deleted_id: int = 0
+    added_surplus: int = 0
+    """The number of entries ever added, as set by a client, minus the next offset."""
+    requests: dict[int, Stamp] = field(default_factory=dict)
+    """By node, the outcomes of its last stored request. A node has one request in flight per stream."""
+    _idempotence: Idempotence | None = None
+
+    @property
+    def idempotence(self) -> Idempotence:
+        """Created on first use, because most partitions are not Redis streams."""
+        if self._idempotence is None:
+            self._idempotence = Idempotence()
+        return self._idempotence
+
+    def snapshot(self) -> list[Any]:
+        tokens = _NO_TOKENS if self._idempotence is None else self._idempotence.dump()
+        if self.last_id is None and not self.max_deleted_id and tokens == _NO_TOKENS:
+            return []
+        requests = [self.requests[node].encode() for node in sorted(self.requests)]
+        return [self.last_id, self.max_deleted_id, self.added_surplus, requests, tokens]
+
+    @classmethod
+    def restored(cls, snapshot: Sequence[Any]) -> StreamMarks:
+        if not snapshot:
+            return cls()
+        last_id, max_deleted_id, added_surplus, requests, tokens = snapshot
+        by_node = {stamp.request[0] >> NODE_BITS: stamp for stamp in map(Stamp.decode, requests)}
+        marks = cls(last_id, max_deleted_id, added_surplus, by_node)
+        marks.idempotence.load(tokens)
+        return marks
+
+
+class Log(Protocol):
+    """Implemented by `PartitionState`, which documents the members."""
+
+    start_offset: int
+    next_offset: int
+    log_time_ms: int
+    stream_marks: StreamMarks
+    time_index: TimeIndex
+    compaction: CompactionState
+    transactions: Transactions
+
+    @property
+    def last_stable_offset(self) -> int: ...
+    def trim(self, offset: int) -> None: ...
+
+
+class StreamState:
+    """A view of a partition's state as a stream (`PartitionState.stream`)."""
+
+    __slots__ = ("_log",)
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+
+    @property
+    def last_id(self) -> int:
+        log = self._log
+        if log.stream_marks.last_id is not None:
+            return log.stream_marks.last_id
+        last = log.next_offset - 1
+        return implicit_id(log.time_index.stored_by_ms(last), last) if last >= 0 else 0
+
+    @property
+    def max_deleted_id(self) -> int:
+        return self._log.stream_marks.max_deleted_id
+
+    @property
+    def idempotence(self) -> Idempotence:
+        return self._log.stream_marks.idempotence
+
+    @property
+    def entries_added(self) -> int:
+        return self._log.next_offset + self._log.stream_marks.added_surplus
+
+    @property
+    def length(self) -> int:
+        log = self._log
+        if log.transactions.aborted or log.last_stable_offset < log.next_offset:
+            return self.count(0, log.next_offset)
+        return log.next_offset - log.start_offset - log.compaction.removed_records
+
+    def live(self, first: int, end: int) -> Sequence[Range]:
+        """Return the offset ranges of the entries from `first` to the exclusive `end`."""
+        log = self._log
+        first, last = max(first, log.start_offset), min(end, log.last_stable_offset) - 1
+        if first > last:
+            return []
+        kept = log.compaction.kept(first, last) if first < log.compaction.end else [(first, last)]
+        aborted = log.transactions.aborted
+        return subtract(kept, aborted.overlapping(first, last)) if aborted else kept
+
+    def is_live(self, offset: int) -> bool:
+        return bool(self.live(offset, offset + 1))
+
+    def count(self, first: int, end: int) -> int:
+        return count_within(self.live(first, end), first, end - 1)
+
+    def last_request(self, incarnation: int) -> Stamp | None:
+        """Return the last stored request of the node that has or had this incarnation."""
+        return self._log.stream_marks.requests.get(incarnation >> NODE_BITS)
+
+    def add(self, stamp: Stamp, base_offset: int) -> None:
+        """Apply the stamp of the batch that was just stored at `base_offset`."""
+        marks = self._log.stream_marks
+        marks.last_id = stamp.last_id
+        if stamp.request:
+            marks.requests[stamp.request[0] >> NODE_BITS] = Stamp(stamp.runs, stamp.request, stamp.skipped)
+        for producer, token, entry_id in stamp.tokens:
+            marks.idempotence.record(producer, token, entry_id, self._log.log_time_ms)
+        for records, trim in stamp.trims:
+            self._log.trim(self.trim_point(trim, None, self.count(base_offset + records, self._log.next_offset)))
+
+    def delete(self, entries: Iterable[Sequence[int]]) -> list[bool]:
+        """Delete entries, given as (offset, ID). Return for each whether it still existed."""
+        marks, existed = self._log.stream_marks, []
+        for offset, entry_id in entries:
+            existed.append(self.is_live(offset))
+            if existed[-1]:
+                self._log.compaction.add_gaps([(offset, offset)])
+                marks.max_deleted_id = max(marks.max_deleted_id, entry_id)
+        return existed
+
+    def trim(self, trim: Trim, before: int | None) -> int:
+        """Trim, and return the number of removed entries. `before` is the offset of the trim's `min_id`."""
+        length = self.length
+        self._log.trim(self.trim_point(trim, before))
+        return length - self.length
+
+    def trim_point(self, trim: Trim, before: int | None, later_entries: int = 0) -> int:
+        """Return the start offset after a trim. The newest `later_entries` do not count toward its length."""
+        end = self._log.last_stable_offset
+        if before is None:
+            assert trim.max_length is not None, "a trim has a length or an ID"
+            before = self._skip(self.length - later_entries - trim.max_length)
+        if trim.limit:
+            before = min(before, self._skip(trim.limit))
+        if trim.approximate and before < end:
+            before -= before % BLOCK_ENTRIES
+        return max(self._log.start_offset, min(before, end))
+
+    def set_id(self, next_offset: int, last_id: int, entries_added: int | None, max_deleted_id: int) -> None:
+        """Set the counters as of `next_offset`. Batches stored since then already continue from `last_id`."""
+        marks = self._log.stream_marks
+        if next_offset == self._log.next_offset:
+            marks.last_id = last_id
+        if entries_added is not None:
+            marks.added_surplus = entries_added - next_offset
+        marks.max_deleted_id = max_deleted_id or marks.max_deleted_id
+
+    def _skip(self, entries: int) -> int:
+        """Return the offset of the entry that follows the oldest `entries`, or the end."""
+        if entries <= 0:
+            return self._log.start_offset
+        for first, last in self.live(0, self._log.next_offset):
+            if entries <= last - first:
+                return first + entries
+            entries -= last - first + 1
+        return self._log.last_stable_offset

@@ -1,0 +1,151 @@
+"""The replicated consumer groups of a stream. node/state/commands/redis/stream_groups.py has their commands."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from node.state.redis.pending_entries import PendingEntries, PendingEntry
+from node.state.redis.request_results import RequestResults
+from node.state.redis.stream import StreamState
+from replication.machine.interface import Steps
+from replication.machine.snapshot_rows import CHUNK_ROWS, unpack_rows
+
+
+class GroupLimits(NamedTuple):
+    """The leader puts them in each command. The defaults are those below feature level 7."""
+
+    groups: int = 1_000
+    """Of one stream."""
+    consumers: int = 10_000
+    pending: int = 1_000_000
+    """Of one group."""
+
+
+LIMITS = GroupLimits(10_000, 1_000_000, 100_000_000)
+"""They hold while the leader has memory to spare, and the defaults otherwise."""
+NAME_BYTES_MAX = 512
+"""Maximum length of a group or consumer name."""
+COMMAND_ENTRIES_MAX = 10_000
+"""Maximum entries that one command delivers, claims or removes."""
+
+
+@dataclass(slots=True)
+class StreamConsumer:
+    seen_ms: int
+    """The log time of the last read or claim that was replicated."""
+    active_ms: int = -1
+    """The log time at which the consumer last received a pending entry."""
+    polled_ms: int = field(default=0, compare=False)
+    """The time of the last empty read. Only the leader knows it, so that polling writes nothing to the log."""
+
+
+@dataclass(slots=True)
+class StreamGroup:
+    last_id: int
+    """The cursor: entries with higher IDs have not been delivered."""
+    entries_read: int | None
+    """The cursor's position among all entries ever added, or None if it is unknown."""
+    consumers: dict[bytes, StreamConsumer] = field(default_factory=dict)
+    pending: PendingEntries = field(default_factory=PendingEntries)
+
+
+class StreamGroups:
+    __slots__ = ("_results", "groups", "version")
+
+    def __init__(self) -> None:
+        self.groups: dict[bytes, StreamGroup] = {}
+        self._results: RequestResults | None = None
+        self.version = 0
+        """Counts the commands after which a blocked read must look again, although no entry was added."""
+
+    @property
+    def results(self) -> RequestResults:
+        """Created on first use, because most partitions are not Redis streams."""
+        if self._results is None:
+            self._results = RequestResults()
+        return self._results
+
+    def forget_requests(self) -> None:
+        self._results, self.version = None, 0
+
+    def is_referenced(self, entry_id: int) -> bool:
+        """Return whether some group has not read an entry yet, or has it pending."""
+        return any(entry_id > group.last_id or entry_id in group.pending for group in self.groups.values())
+
+    def drop_references(self, entry_id: int) -> None:
+        for group in self.groups.values():
+            group.pending.remove(entry_id)
+
+    def ack(self, group: bytes, entry_id: int) -> bool:
+        return group in self.groups and self.groups[group].pending.remove(entry_id)
+
+    def snapshot(self) -> Steps[list[Any]]:
+        """Encode the groups as they are now. The result is empty if the stream never had a group command."""
+        groups = [
+            (
+                [name, group.last_id, group.entries_read],
+                sorted([consumer, each.seen_ms, each.active_ms] for consumer, each in group.consumers.items()),
+                group.pending.snapshot(),
+            )
+            for name, group in sorted(self.groups.items())
+        ]
+        return _encode(self.version, [] if self._results is None else self._results.snapshot(), groups)
+
+    @classmethod
+    def restored(cls, snapshot: Sequence[Any]) -> Steps[StreamGroups]:
+        state = cls()
+        state.version, results, groups = snapshot or (0, [], [])
+        state._results = RequestResults.restored(results) if results else None
+        for name, last_id, entries_read, consumers, pending in groups:
+            group = state.groups[name] = StreamGroup(last_id, entries_read)
+            group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
+            for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
+                group.pending.put(entry_id, PendingEntry(*entry))
+                if not number % CHUNK_ROWS:
+                    yield
+        return state
+
+
+def _encode(
+    version: int, results: list[Any], groups: Sequence[tuple[list[Any], list[Any], Steps[list[Any]]]]
+) -> Steps[list[Any]]:
+    encoded = []
+    for head, consumers, pending in groups:
+        encoded.append([*head, consumers, (yield from pending)])
+    return [version, results, encoded] if results or groups else []
+
+
+def advance(stream: StreamState, group: StreamGroup, entry_id: int, is_first: bool) -> None:
+    """Move the cursor to the next live entry. `is_first` says whether that is the stream's oldest."""
+    if group.entries_read is not None and not is_first and not _has_deletions_from(stream, group.last_id):
+        group.entries_read += 1
+    else:
+        group.entries_read = _position(stream, entry_id, entry_id if is_first else 0)
+    group.last_id = entry_id
+
+
+def lag(stream: StreamState, group: StreamGroup, first_id: int) -> int | None:
+    """Count the entries that the group has not read. `first_id` is the ID of the stream's oldest entry."""
+    if not stream.length:
+        return 0
+    if max(group.last_id, stream.max_deleted_id) < first_id:
+        return stream.length
+    position = group.entries_read
+    if position is None or _has_deletions_from(stream, group.last_id):
+        position = _position(stream, group.last_id, first_id)
+    return None if position is None else stream.entries_added - position
+
+
+def _has_deletions_from(stream: StreamState, entry_id: int) -> bool:
+    return stream.max_deleted_id >= max(1, entry_id)
+
+
+def _position(stream: StreamState, entry_id: int, first_id: int) -> int | None:
+    """Count the entries ever added up to an ID. That is possible only at either end of the stream."""
+    if entry_id == stream.last_id:
+        return stream.entries_added
+    if entry_id == first_id > stream.max_deleted_id:
+        return stream.entries_added - stream.length + 1
+    return None

@@ -1,0 +1,233 @@
+"""Delivery policy: consumer priorities, single active consumer, pausing and rate limits."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cluster.admission.rates import NS_PER_S
+from cluster.model.topic_settings import QueueSettings
+from node.dispatch.consumer import UNRANKED, Consumer, DispatchOptions, Grant
+from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
+from node.partition.consuming.delivery_policy import DeliveryPolicy
+from node.records.cache import RecordCache
+from node.records.entries import Command
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from replication.runtime.environment import Clock, Tasks
+from replication.storage.log import GroupLog
+from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
+
+RECORDS = 40
+PREFETCH = 4
+
+
+class ManualClock:
+    def __init__(self) -> None:
+        self.now_ns = 0
+
+    def monotonic_ns(self) -> int:
+        return self.now_ns
+
+
+class Queue:
+    """A queue of RECORDS records, whose lease commands are applied when the test says so."""
+
+    def __init__(self) -> None:
+        self.log = MemoryLog([batch_entry(1, 0, *[b"x"] * RECORDS)])
+        self.state = PartitionState(is_queue=True)
+        self.state.apply(self.log.entries[0])
+        self.shared = self.state.shared[QUEUE_SUBSCRIPTION]
+        self.consumers = Dispatcher("jobs/0", RecordCache(cast(GroupLog, self.log)), cast(Tasks, None))
+        self.here: dict[int, Consumer] = {}
+        self.in_flight: list[Grant] = []
+        self._index = 1
+
+    def add_consumer(self, number: int, priority: int = 0, since_ms: int = 0, stamp_ms: int = 0) -> None:
+        consumer = Consumer(
+            f"1.1.{number}",
+            QUEUE_SUBSCRIPTION,
+            PREFETCH,
+            30_000,
+            lambda runs: None,
+            lambda error: None,
+            DispatchOptions(priority, since_ms),
+        )
+        self.here[number] = consumer
+        self.consumers.add(consumer, self.shared, log_time_ms=stamp_ms)
+
+    def disconnect(self, number: int) -> None:
+        """Disconnect a consumer and requeue its leases."""
+        self.consumers.remove(self.here.pop(number))
+        self.apply_all()
+        self.command([Command.CONSUMER_GONE, f"1.1.{number}"])
+
+    def choose(self, *, single: bool = False, room: int = UNLIMITED_RECORDS) -> list[Grant]:
+        grants = self.consumers.choose(self.state.next_offset, 100, room, single=single)
+        self.in_flight += grants
+        return grants
+
+    def apply_all(self) -> None:
+        for grant in self.in_flight:
+            name = grant.consumer.consumer_id
+            result = self.command([Command.LEASE, QUEUE_SUBSCRIPTION, name, 30_000, grant.ranges])
+            self.consumers.on_leased(grant, *cast("tuple[int, list[tuple[int, int, int]]]", result))
+        self.in_flight.clear()
+
+    def command(self, command: list[object]) -> object:
+        self._index += 1
+        return self.state.apply(command_entry(self._index, 1, command))[0]
+
+    def settle(self, number: int, action: Command) -> None:
+        """A consumer settles all that it holds."""
+        runs = [run for run in self.shared.window.runs() if run[2].consumer == f"1.1.{number}"]
+        items = [[state.lease_id, first, last] for first, last, state in runs]
+        self.command([action, QUEUE_SUBSCRIPTION, items, *([0] if action is Command.RETURN else [])])
+
+    def credit(self, number: int) -> int:
+        consumer = self.here[number]
+        return PREFETCH - consumer.reserved - self.shared.leased_by(consumer.consumer_id)
+
+
+STEPS = st.lists(
+    st.tuples(st.sampled_from(["come", "go", "choose", "apply", "ack", "return", "pause"]), st.integers(1, 5)),
+    max_size=60,
+)
+PRIORITIES = st.lists(st.integers(-1, 1), min_size=5, max_size=5)
+
+
+def step(queue: Queue, what: str, number: int, priority: int) -> None:
+    """Run any step except "choose"."""
+    if what == "come" and number not in queue.here:
+        queue.add_consumer(number, priority, since_ms=10 - number)
+    elif what == "apply":
+        queue.apply_all()
+    elif number in queue.here:
+        if what == "go":
+            queue.disconnect(number)
+        elif what in ("ack", "return"):
+            queue.settle(number, Command.ACK if what == "ack" else Command.RETURN)
+        elif what == "pause":
+            queue.here[number].paused = not queue.here[number].paused
+
+
+@given(STEPS, PRIORITIES)
+def test_a_lower_priority_is_served_while_no_higher_one_has_credit(
+    steps: list[tuple[str, int]], priorities: list[int]
+) -> None:
+    queue = Queue()
+    for what, number in steps:
+        if what != "choose":
+            step(queue, what, number, priorities[number - 1])
+            continue
+        for grant in queue.choose():
+            served = grant.consumer.options.priority
+            for other, consumer in queue.here.items():
+                if consumer.options.priority > served and not consumer.paused:
+                    assert queue.credit(other) <= 0
+
+
+@given(STEPS, PRIORITIES)
+def test_single_active_consumer_is_top_ranked_and_waits_for_other_leases(
+    steps: list[tuple[str, int]], priorities: list[int]
+) -> None:
+    queue = Queue()
+    for what, number in steps:
+        if what != "choose":
+            step(queue, what, number, priorities[number - 1])
+            continue
+        holding = set(queue.shared.consumers()) | {grant.consumer.consumer_id for grant in queue.in_flight}
+        for grant in queue.choose(single=True):
+            name = grant.consumer.consumer_id
+            assert holding <= {name}
+            first = min(queue.here, key=lambda each: (-priorities[each - 1], 10 - each))
+            assert name == f"1.1.{first}"
+            holding.add(name)
+
+
+def test_new_consumer_ranks_after_existing_ones() -> None:
+    queue = Queue()
+    queue.add_consumer(9, since_ms=70)
+    for number, stamp_ms in ((8, 50), (7, 50), (6, 90)):
+        queue.add_consumer(number, since_ms=UNRANKED, stamp_ms=stamp_ms)
+    places = {number: consumer.options.since_ms for number, consumer in queue.here.items()}
+    assert places == {9: 70, 8: 71, 7: 72, 6: 90}
+    (grant,) = queue.choose(single=True)
+    assert grant.consumer.consumer_id == "1.1.9"
+
+
+def test_next_active_consumer_gets_requeued_records_first() -> None:
+    queue = Queue()
+    queue.add_consumer(1, since_ms=1)
+    queue.add_consumer(2, since_ms=2)
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(0, 3)])
+    queue.apply_all()
+    queue.consumers.remove(queue.here.pop(1))
+    assert queue.choose(single=True) == [], "its leases have not been requeued yet"
+    queue.command([Command.CONSUMER_GONE, "1.1.1"])
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.2", [(0, 3)])
+
+
+def test_next_active_consumer_waits_for_transactional_acks() -> None:
+    queue = Queue()
+    queue.add_consumer(1, since_ms=1)
+    queue.add_consumer(2, since_ms=2)
+    queue.choose(single=True)
+    queue.apply_all()
+    ((first, last, state),) = queue.shared.window.runs()
+    queue.command([Command.BEGIN_TRANSACTION, 7, 0, 1_000])
+    queue.command([Command.ACK_IN_TRANSACTION, 7, 0, QUEUE_SUBSCRIPTION, [[state.lease_id, first, last]]])
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(4, 7)]), (
+        "the active consumer still gets other records"
+    )
+    queue.apply_all()
+    queue.disconnect(1)
+    assert queue.choose(single=True) == []
+    queue.command([Command.END_TRANSACTION, 7, 0, False, 1_000])
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.2", [(0, 3)])
+
+
+def test_paused_queue_has_no_allowance() -> None:
+    policy = DeliveryPolicy(QueueSettings(paused=True), cast(Clock, ManualClock()))
+    assert policy.allowance() == 0
+    assert policy.next_ns is None, "time alone changes nothing"
+    policy.apply_settings(QueueSettings())
+    assert policy.allowance() == UNLIMITED_RECORDS
+
+
+@given(st.integers(1, 50), st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(0, 30)), max_size=40))
+def test_rate_limit_allows_a_one_second_burst(rate: int, wanted: list[tuple[int, int]]) -> None:
+    clock = ManualClock()
+    policy = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
+    taken = 0
+    for pause_ns, records in wanted:
+        clock.now_ns += pause_ns
+        given_now = min(policy.allowance(), records)
+        policy.charge(given_now)
+        taken += given_now
+        assert taken * NS_PER_S <= rate * clock.now_ns + rate * NS_PER_S
+
+
+def test_rate_limit_reports_the_next_delivery_time() -> None:
+    clock = ManualClock()
+    policy = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
+    policy.charge(policy.allowance())
+    assert policy.allowance() == 0
+    assert policy.next_ns is not None
+    clock.now_ns = policy.next_ns - 1
+    assert policy.allowance() == 0
+    clock.now_ns = policy.next_ns
+    assert policy.allowance() == 1
+    assert policy.next_ns is None
+
+
+def test_grants_do_not_exceed_the_allowance() -> None:
+    queue = Queue()
+    queue.add_consumer(1)
+    queue.add_consumer(2)
+    assert sum(grant.records for grant in queue.choose(room=3)) == 3

@@ -1,0 +1,181 @@
+"""Leadership transfer away from nodes that are low on disk or draining."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from cluster.catalogue.machine import METADATA_GROUP
+from cluster.model.commands import Bootstrap, ChangeNode, RegisterNode
+from node.raft_groups.preferred_leader import BALANCE_INTERVAL_MS, LOW_DISK_INTERVAL_MS, TRANSFERS, LeaderBalancer
+from replication.group.driver import Group
+from replication.raft.follower_lag import FollowerStatus
+from replication.raft.membership import Membership
+from replication.runtime.actor import Host
+from replication.runtime.promise import Promise
+from tests.unit.cluster.logged_catalogue import CatalogueHarness as Definitions
+from tests.unit.replication.runtime.test_actor import TrioClock
+
+ME, OTHER, THIRD = 1, 2, 3
+
+
+class Led:
+    """A group that is led here, with replicas 1, 2, 3 on the nodes of the same numbers."""
+
+    def __init__(self, group: int, caught_up: tuple[int, ...] = (OTHER, THIRD)) -> None:
+        self.group = group
+        self.membership = Membership({node: node for node in (ME, OTHER, THIRD)})
+        self.caught_up = caught_up
+        self.asked: list[int] = []
+
+    def followers(self) -> list[FollowerStatus]:
+        return [FollowerStatus(node, node, True, node in self.caught_up, 0, 0) for node in (OTHER, THIRD)]
+
+    def transfer(self, replica: int) -> Promise[None]:
+        self.asked.append(replica)
+        return Promise()
+
+
+class Harness:
+    """A node with a LeaderBalancer. Nodes in `closed` may not lead."""
+
+    def __init__(self) -> None:
+        self.closed: set[int] = set()
+        self.leaving: dict[int, None] = {}
+        self.host = Host(TrioClock(), self.failed)
+        self.definitions = Definitions(founded=False)
+        self.definitions.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
+        for node in (ME, OTHER, THIRD):
+            self.definitions.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
+        catalogue = self.definitions.catalogue
+        self.balancer = LeaderBalancer(
+            self.host, catalogue, ME, lambda node: node not in self.closed, self.leaving, use_preferred=True
+        )
+
+    def change(self, node: int, state: str) -> None:
+        self.definitions.value(ChangeNode(node, state, 2))
+        self.balancer.reconcile()
+
+    def failed(self, actor: Any, error: Exception) -> None:
+        raise error
+
+    def leads(self, *groups: Led) -> None:
+        for group in groups:
+            self.balancer.on_leadership(cast(Group, group), True)
+
+    def lost(self, group: Led) -> None:
+        self.balancer.on_leadership(cast(Group, group), False)
+
+
+# Each test names `autojump_clock` itself: pytest-trio takes no clock that only a fixture asks for.
+@pytest.fixture
+async def harness(nursery: trio.Nursery) -> Harness:
+    found = Harness()
+    nursery.start_soon(found.host.run)
+    return found
+
+
+async def test_low_disk_transfers_all_leaderships_round_robin(harness: Harness, autojump_clock: MockClock) -> None:
+    groups = [Led(METADATA_GROUP), Led(7), Led(8), Led(9)]
+    harness.leads(*groups)
+    await trio.sleep(2 * BALANCE_INTERVAL_MS / 1_000)
+    assert [group.asked for group in groups] == [[], [], [], []]
+    harness.balancer.on_disk_alarm(True)
+    assert harness.leaving.keys() == {METADATA_GROUP, 7, 8, 9}
+    await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
+    assert sorted(group.asked[0] for group in groups) == [OTHER, OTHER, THIRD, THIRD]
+    for group in groups:
+        harness.lost(group)
+    assert harness.leaving == {}
+
+
+async def test_transfers_run_in_rounds_and_include_new_leaderships(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
+    groups = [Led(number) for number in range(1, TRANSFERS + 11)]
+    harness.leads(*groups)
+    harness.balancer.on_disk_alarm(True)
+    await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
+    asked = [group for group in groups if group.asked]
+    assert len(asked) == TRANSFERS
+    for group in asked:
+        harness.lost(group)
+    late = Led(1_000)
+    harness.leads(late)
+    await trio.sleep(LOW_DISK_INTERVAL_MS / 1_000)
+    assert all(group.asked for group in [*groups, late])
+
+
+async def test_transfer_waits_for_a_caught_up_follower(harness: Harness, autojump_clock: MockClock) -> None:
+    group = Led(7, caught_up=())
+    harness.leads(group)
+    harness.balancer.on_disk_alarm(True)
+    await trio.sleep(10)
+    assert (group.asked, harness.leaving.keys()) == ([], {7})
+    group.caught_up = (THIRD,)
+    await trio.sleep(20)
+    assert group.asked[0] == THIRD
+
+
+async def test_group_is_not_marked_leaving_without_an_eligible_target(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
+    harness.closed |= {OTHER, THIRD}
+    group = Led(7)
+    harness.leads(group)
+    harness.balancer.on_disk_alarm(True)
+    await trio.sleep(10)
+    assert (group.asked, harness.leaving) == ([], {})
+    harness.closed.discard(OTHER)
+    harness.balancer.reconcile()
+    assert harness.leaving.keys() == {7}
+    await trio.sleep(0.01)
+    assert group.asked == [OTHER]
+
+
+async def test_transfers_stop_when_disk_space_recovers(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.balancer.on_disk_alarm(True)
+    harness.balancer.on_disk_alarm(False)
+    group = Led(7)
+    harness.leads(group)
+    await trio.sleep(10)
+    assert (group.asked, harness.leaving) == ([], {})
+
+
+@pytest.mark.parametrize("state", ["draining", "leaving"])
+async def test_draining_node_transfers_metadata_leadership(
+    harness: Harness, autojump_clock: MockClock, state: str
+) -> None:
+    group = Led(METADATA_GROUP)
+    harness.leads(group)
+    harness.change(OTHER, state)
+    await trio.sleep(10)
+    assert group.asked == []
+    harness.change(ME, state)
+    await trio.sleep(10)
+    assert set(group.asked) == {THIRD}
+    harness.lost(group)
+    harness.change(ME, "active")
+    again = Led(METADATA_GROUP)
+    harness.leads(again)
+    await trio.sleep(10)
+    assert again.asked == []
+
+
+async def test_metadata_leadership_is_kept_until_a_target_is_eligible(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
+    group = Led(METADATA_GROUP)
+    harness.leads(group)
+    harness.closed.add(THIRD)
+    for node in (OTHER, ME):
+        harness.change(node, "draining")
+    await trio.sleep(10)
+    assert group.asked == []
+    harness.closed.discard(THIRD)
+    harness.balancer.reconcile()
+    await trio.sleep(10)
+    assert set(group.asked) == {THIRD}
