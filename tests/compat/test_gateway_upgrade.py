@@ -10,8 +10,8 @@ import pytest
 
 from tests.compat.gateway_load import COPIES, AmqpLoad, KafkaLoad, RedisLoad, SqsLoad, StringLoad, amqp
 from tests.compat.processes import CURRENT, Broker, extract_release, wait_until
+from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
-from tests.compat.test_mixed_versions import is_ready, wait_until_replicated
 from tests.compat.three_nodes import three_nodes
 
 LOADS = {"amqp": AmqpLoad, "kafka": KafkaLoad, "sqs": SqsLoad, "redis": RedisLoad}

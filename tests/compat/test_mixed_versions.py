@@ -10,9 +10,9 @@ import pytest
 
 from tests.compat.internals import FEATURES
 from tests.compat.processes import CURRENT, RELEASES, TIMEOUT_S, Broker, Version, extract_release, wait_until
+from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
-from tests.integration.brokers import page
 
 pytestmark = pytest.mark.verify
 SCENARIO = "tests.compat.scenario"
@@ -102,19 +102,7 @@ def test_rolling_upgrade_under_load(release, tmp_path):
         wait_until(partial(is_ready, third), "/readyz")
 
 
-def is_ready(broker: Broker) -> bool:
-    return page(f"http://{broker.ready()['http']}/readyz")[0] == 200
-
-
 def wait_for_progress(loads: list[Popen[str]]) -> None:
     for load in loads:
         print(file=load.stdin, flush=True)
     assert all(load.stdout.readline() for load in loads), "a load program failed; see its standard error"
-
-
-def wait_until_replicated(broker: Broker) -> None:
-    def healthy(node: dict) -> bool:
-        return node["heard"] and not (node["not_ready"] or node["under_replicated"] or node["fenced"])
-
-    with client_of(broker.address) as client:
-        wait_until(lambda: all(map(healthy, client.cluster_status()["nodes"])), "all replicas to catch up")

@@ -37,6 +37,7 @@ from plait.wire.native.requests.core import (
     Subscriptions,
 )
 from plait.wire.native.responses import ConsumerGone, Deliver, Failed, Ok, Welcome
+from tests.unit.gateways.native.consume_helpers import leased
 from tests.unit.gateways.native.scripted import (
     Fetched,
     Located,
@@ -50,7 +51,6 @@ from tests.unit.gateways.native.scripted import (
     give,
     queue_info,
 )
-from tests.unit.gateways.native.test_consume import leased
 
 CORRELATIONS = st.integers(1, 50)
 NAMES = st.sampled_from(["orders", "jobs", "", "plait.offsets", "a" * 300, "\x00", "é", "../x"])

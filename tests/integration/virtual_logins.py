@@ -13,7 +13,7 @@ from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
 from plait.client.network.environment import ClientEnvironment
 from plait.wire.passwords import hash_password
-from tests.integration.test_cluster_simulated import NATIVE_PORT, ClientStream
+from tests.integration.simulated_cluster import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet

@@ -18,7 +18,7 @@ import plait
 from gateways.native.server import NativeGateway
 from node.node import Node
 from plait.client.network.environment import ClientEnvironment
-from tests.integration.test_cluster_simulated import NATIVE_PORT, ClientStream
+from tests.integration.simulated_cluster import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet

@@ -13,7 +13,7 @@ import pytest
 
 from node.routing.consumer_proxy import REATTACH_MS
 from tests.integration.amqp.broker import running_broker, wait_until
-from tests.integration.amqp.test_consume import Inbox, drain, fill, ready
+from tests.integration.amqp.consume_helpers import Inbox, drain, fill, ready
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pika
 import pytest
 
 from tests.integration.amqp.broker import wait_until
-from tests.integration.amqp.test_consume import Inbox, drain, ready
+from tests.integration.amqp.consume_helpers import Inbox, drain, ready
 
 REJECT = {"x-overflow": "reject-publish"}
 QUORUM = {"x-queue-type": "quorum"}

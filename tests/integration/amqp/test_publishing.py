@@ -10,11 +10,8 @@ from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker
 
 from tests.integration.amqp.broker import running_broker
+from tests.integration.amqp.publishing_helpers import count
 from tests.integration.amqp.raw import RawClient, message
-
-
-def count(channel, queue="q"):
-    return channel.queue_declare(queue, passive=True).method.message_count
 
 
 @pytest.mark.parametrize("size", [0, 131_064, 131_065, 16 << 20])

@@ -4,21 +4,7 @@ import pika
 import pytest
 
 from tests.integration.amqp.broker import wait_until
-
-
-def refusal(connection, action):
-    """Run `action` on a new channel, and return the reply code and text with which the broker closes it."""
-    with pytest.raises(pika.exceptions.ChannelClosedByBroker) as closed:
-        action(connection.channel())
-    return closed.value.reply_code, closed.value.reply_text
-
-
-def exists(connection, name):
-    try:
-        connection.channel().queue_declare(name, passive=True)
-    except pika.exceptions.ChannelClosedByBroker as error:
-        return error.reply_code != 404
-    return True
+from tests.integration.amqp.queues_helpers import exists, publish, refusal
 
 
 def test_declaring_again_compares_flags_and_known_arguments(broker, connection, channel):
@@ -66,11 +52,6 @@ def test_unused_queue_expires(broker, channel):
     channel.queue_declare("q", arguments={"x-expires": 50})
     with broker.native() as client:
         wait_until(lambda: not client.list())
-
-
-def publish(channel, queue, *bodies, **properties):
-    for body in bodies:
-        channel.basic_publish("", queue, body, pika.BasicProperties(**properties))
 
 
 def take_all(channel, queue):

@@ -1,27 +1,14 @@
 """Temporary queues and direct reply-to on three broker processes."""
 
-from contextlib import ExitStack, contextmanager
-
 import pika
 import pytest
 
-from tests.integration.amqp.broker import running_broker, wait_until
-from tests.integration.amqp.test_queues import exists, publish, refusal
-from tests.integration.amqp.test_reply_to import REPLY_TO
-from tests.integration.clusters import free_port
+from tests.integration.amqp.broker import wait_until
+from tests.integration.amqp.queues_cluster_helpers import three_brokers
+from tests.integration.amqp.queues_helpers import exists, publish, refusal
+from tests.integration.amqp.reply_to_helpers import REPLY_TO
 
 pytestmark = pytest.mark.verify
-
-
-@contextmanager
-def three_brokers(folder):
-    with ExitStack() as stack:
-        brokers, peers = [], [f"127.0.0.1:{free_port()}" for _ in range(3)]
-        for name, peer in zip("abc", peers, strict=True):
-            (folder / name).mkdir()
-            join = ["--join", peers[0]] if brokers else []
-            brokers.append(stack.enter_context(running_broker(folder / name, "--peer", peer, *join)))
-        yield brokers
 
 
 def test_replies_and_exclusive_queues_across_nodes(tmp_path):

@@ -4,9 +4,8 @@ import pika
 import pytest
 
 from tests.integration.amqp.broker import wait_until
-from tests.integration.amqp.test_queues import exists, publish, refusal
-
-REPLY_TO = "amq.rabbitmq.reply-to"
+from tests.integration.amqp.queues_helpers import exists, publish, refusal
+from tests.integration.amqp.reply_to_helpers import REPLY_TO
 
 
 def test_reply_reaches_the_requester_until_it_cancels(broker, connection, channel):

@@ -9,9 +9,9 @@ import pytest
 from pamqp.commands import Basic, Confirm, Connection, Queue
 
 from tests.integration.amqp.broker import running_broker, wait_until
+from tests.integration.amqp.publishing_helpers import count
+from tests.integration.amqp.queues_cluster_helpers import three_brokers
 from tests.integration.amqp.raw import RawClient, message
-from tests.integration.amqp.test_publishing import count
-from tests.integration.amqp.test_queues_cluster import three_brokers
 
 FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
 

@@ -6,7 +6,7 @@ import pika
 import pytest
 
 from tests.integration.amqp.broker import wait_until
-from tests.integration.amqp.test_queues import publish, refusal
+from tests.integration.amqp.queues_helpers import publish, refusal
 
 STREAM = {"x-queue-type": "stream"}
 

@@ -5,47 +5,19 @@ from __future__ import annotations
 import json
 import shutil
 import stat
-from itertools import count
 
 import pytest
 
-from plait.cli import app
 from plait.cli.backup import create, restore
 from plait.cli.backup.directory import CHECKSUMS, FILES, MANIFEST, MESSAGES
 from plait.cli.backup.order import sources_first
 from plait.wire.errors import StorageFull
-from tests.integration.amqp.broker import ROOT, wait_until
+from tests.integration.amqp.broker import wait_until
 from tests.integration.backup import scenario
+from tests.integration.backup.backup_helpers import FIXTURE, before_call
 from tests.integration.backup.scenario import running_nodes
 
-FIXTURE = ROOT / "tests/compat/fixtures/backup-1"
 PASSWORD = "the-new-admin-password"
-
-
-@pytest.fixture
-def cli(capsys):
-    def run(*arguments, server=None, code=0):
-        """Return the command's output, or its errors if it must fail."""
-        if server is not None and not isinstance(server, str):
-            server = ",".join(node.ready["native"] for node in server.nodes)
-        found = app.run([*map(str, arguments), *(["--server", server] if server else [])])
-        output = capsys.readouterr()
-        assert found == code, output
-        return output.err if code else output.out
-
-    return run
-
-
-def before_call(monkeypatch, owner, name, number, action):
-    """Run `action` before call `number` of an async function."""
-    original, calls = getattr(owner, name), count(1)
-
-    async def wrapper(*arguments, **options):
-        if next(calls) == number:
-            action()
-        return await original(*arguments, **options)
-
-    monkeypatch.setattr(owner, name, wrapper)
 
 
 def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):

@@ -15,12 +15,9 @@ import plait
 from plait.cli.backup import create, restore
 from plait.cli.backup.directory import CHECKSUMS, MANIFEST, OFFSETS, BackupInvalid, new_backup, read_entries
 from tests.integration.amqp.broker import wait_until
-from tests.integration.backup import test_backup
+from tests.integration.backup.backup_helpers import FIXTURE, before_call
 from tests.integration.backup.scenario import Node, running_nodes
-from tests.integration.backup.test_backup import FIXTURE, before_call
 from tests.integration.kafka.broker import running
-
-cli = test_backup.cli
 
 
 @pytest.fixture(scope="module")

@@ -12,8 +12,9 @@ from gateways.kafka.schemas.metadata import FIND_COORDINATOR
 from gateways.kafka.schemas.offsets import OFFSET_DELETE, OFFSET_FETCH
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
-from tests.integration.kafka.test_offsets import commit, fetch
-from tests.integration.kafka.test_sasl import log_in
+from tests.integration.kafka.consumer_groups_helpers import settle
+from tests.integration.kafka.offsets_helpers import commit, fetch
+from tests.integration.kafka.sasl_helpers import log_in
 
 
 @pytest.fixture
@@ -34,19 +35,6 @@ def create(server, *topics, partitions=4):
     with server.native() as client:
         for topic in topics:
             client.topic(topic, partitions=partitions)
-
-
-def settle(consumers, counts):
-    """Poll until the consumers have these numbers of partitions, and check that none is ever shared."""
-
-    def assignments():
-        for consumer in consumers:
-            consumer.poll(0)
-        found = [{(each.topic, each.partition) for each in consumer.assignment()} for consumer in consumers]
-        assert len(set().union(*found)) == sum(map(len, found))
-        return found if list(map(len, found)) == counts else None
-
-    return wait_until(assignments)
 
 
 def heartbeat(raw, group, member, epoch, **fields):

@@ -5,7 +5,7 @@ import pytest
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_cluster
 from tests.integration.kafka.interleaving import Writers
-from tests.integration.kafka.test_transactions import read
+from tests.integration.kafka.transactions_helpers import read
 
 
 def test_one_commits_and_the_other_aborts(broker, name):

@@ -8,22 +8,17 @@ import kafka
 import pytest
 
 from gateways.kafka.errors import Code
-from gateways.kafka.schemas.list_offsets import DELETE_RECORDS, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
-from tests.integration.kafka.test_fetch import fetch, store
-
-LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4, -5
-
-
-def list_offset(raw, name, timestamp, version=11, **fields):
-    topics = [{"name": name, "partitions": [{"timestamp": timestamp}]}]
-    (found,) = raw.call(LIST_OFFSETS, version, topics=topics, **fields).topics[0].partitions
-    return found.error_code or (found.offset, found.timestamp)
-
-
-def delete_records(raw, name, offset):
-    topics = [{"name": name, "partitions": [{"offset": offset}]}]
-    (result,) = raw.call(DELETE_RECORDS, 2, topics=topics).topics[0].partitions
-    return result.error_code, result.low_watermark
+from gateways.kafka.schemas.list_offsets import LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
+from tests.integration.kafka.fetch_helpers import fetch, store
+from tests.integration.kafka.list_offsets_helpers import (
+    EARLIEST,
+    EARLIEST_LOCAL,
+    LATEST,
+    LATEST_TIERED,
+    MAX_TIMESTAMP,
+    delete_records,
+    list_offset,
+)
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from gateways.kafka.schemas.produce import PRODUCE
 from plait.wire.batch import encode_batch
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
+from tests.integration.kafka.produce_helpers import read, request, result
 from tests.integration.kafka.raw import encode_request
-from tests.integration.kafka.test_produce import read, request, result
 
 SMALL_LIMITS = {"partition_in_flight_publishes": 1, "partition_in_flight_bytes": 65_536}
 

@@ -16,6 +16,7 @@ from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from plait.wire.batch import CODECS, encode_batch
 from plait.wire.batch.header import with_max_timestamp
 from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.produce_helpers import produce, read, request, result
 
 VALUES = [b"value %d" % n * 10 for n in range(200)]
 
@@ -24,11 +25,6 @@ VALUES = [b"value %d" % n * 10 for n in range(200)]
 def native(broker):
     with broker.native() as client:
         yield client
-
-
-def read(topic, count):
-    with topic.read() as reader:
-        return list(islice(reader, count))
 
 
 def send_all(bootstrap, name, values, settings, between=lambda number: None):
@@ -40,19 +36,6 @@ def send_all(bootstrap, name, values, settings, between=lambda number: None):
         between(number)
     assert producer.flush(60) == 0
     return reports
-
-
-def request(name, batch, *, index=0, acks=-1, timeout_ms=10_000):
-    topic = {"name": name, "partition_data": [{"index": index, "records": batch}]}
-    return {"acks": acks, "timeout_ms": timeout_ms, "topic_data": [topic]}
-
-
-def result(response):
-    return response.responses[0].partition_responses[0]
-
-
-def produce(raw, name, batch, **options):
-    return result(raw.call(PRODUCE, 9, **request(name, batch, **options)))
 
 
 def sequenced(raw):

@@ -17,6 +17,7 @@ from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.raw import RawClient
+from tests.integration.kafka.sasl_helpers import log_in
 from tests.integration.secured import Authority, tls_flags
 
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256"]
@@ -66,11 +67,6 @@ def secured(tmp_path_factory):
     flags = [*tls_flags(authority.issue("node")), "--admin-password-file", str(folder / "password")]
     with running_broker(folder, *flags) as broker:
         yield Secured(broker, authority.file)
-
-
-def log_in(client, token):
-    assert client.call(SASL_HANDSHAKE, 1, mechanism="PLAIN").error_code == Code.NONE
-    return client.call(SASL_AUTHENTICATE, 2, auth_bytes=token)
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)

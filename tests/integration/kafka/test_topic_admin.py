@@ -4,8 +4,6 @@ import pytest
 from confluent_kafka import KafkaException, Producer, TopicCollection
 from confluent_kafka.admin import (
     AdminClient,
-    AlterConfigOpType,
-    ConfigEntry,
     ConfigResource,
     NewPartitions,
     NewTopic,
@@ -16,6 +14,7 @@ from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import ALTER_CONFIGS, LIST_CONFIG_RESOURCES
 from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
+from tests.integration.kafka.topic_admin_helpers import alter, overrides, result
 
 KAFKA_4_DEFAULTS = {
     "cleanup.policy": "delete",
@@ -59,25 +58,10 @@ def admin(kafka_process):
     return AdminClient({"bootstrap.servers": kafka_process.bootstrap, "log_level": 0})
 
 
-def result(futures):
-    (future,) = futures.values()
-    return future.result(30)
-
-
 def error_code(futures):
     with pytest.raises(KafkaException) as raised:
         result(futures)
     return raised.value.args[0].code()
-
-
-def overrides(admin, name):
-    configs = result(admin.describe_configs([ConfigResource("topic", name)]))
-    return {key: each.value for key, each in configs.items() if not each.is_default}
-
-
-def alter(admin, name, operation, key, value=None, **options):
-    entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType[operation])
-    return admin.incremental_alter_configs([ConfigResource("topic", name, incremental_configs=[entry])], **options)
 
 
 def test_create_grow_and_delete(admin, name):

@@ -4,7 +4,7 @@ import pytest
 import redis
 
 from tests.integration.redis.broker import running_broker
-from tests.integration.redis.test_pubsub import event
+from tests.integration.redis.pubsub_helpers import event
 
 pytestmark = pytest.mark.verify
 

@@ -7,11 +7,7 @@ import pytest
 import redis
 
 from tests.integration.amqp.broker import wait_until
-
-
-def event(subscriber):
-    message = subscriber.get_message(timeout=30)
-    return message["type"], message["channel"], message["data"]
+from tests.integration.redis.pubsub_helpers import event
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

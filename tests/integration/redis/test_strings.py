@@ -19,7 +19,7 @@ from tests.integration.clusters import until
 from tests.integration.disk_pressure import LOW, Machine
 from tests.integration.nodes import crashing_node, running_node
 from tests.integration.redis.broker import running_broker
-from tests.integration.test_recover import corrupt, run_recover
+from tests.integration.storage.recover_helpers import corrupt, run_recover
 
 SMALL_FILES = NodeSettings(storage=StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=20))
 

@@ -3,7 +3,7 @@
 import anyio
 
 import plait
-from tests.integration.test_partition_transfer import copy
+from tests.integration.storage.partition_transfer_helpers import copy
 
 
 def describe(client, key):

@@ -1,7 +1,6 @@
 """Access keys, signatures and permissions, on a broker that requires logins."""
 
 import json
-import os
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
@@ -12,14 +11,14 @@ import pytest
 from botocore.auth import SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from botocore.exceptions import ClientError
 
 import plait
 from gateways.sqs.handlers import HANDLERS
 from plait.bench.harness.broker_process import environment
+from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.forked_cli import run_cli
+from tests.integration.sqs.auth_helpers import client_of, code_of, new_user
 from tests.integration.sqs.broker import running_broker, running_cluster
-from tests.integration.test_authentication import ADMIN, password_flags
 
 LIST_QUEUES = {"X-Amz-Target": "AmazonSQS.ListQueues", "Content-Type": "application/x-amz-json-1.0"}
 
@@ -43,27 +42,6 @@ def key(node, admin):
     created = admin.create_access_key()
     yield created
     assert created.secret not in node.log.read_text() + repr(created)
-
-
-def new_user(admin, **rights):
-    """Create a user with `rights`, and return its access key."""
-    name = f"user-{os.urandom(4).hex()}"
-    admin.create_user(name, "password")
-    if rights:
-        admin.grant(name, **rights)
-    return admin.create_access_key(user=name)
-
-
-def client_of(node, key, service="sqs", **options):
-    return closing(node.client(service, aws_access_key_id=key.key_id, aws_secret_access_key=key.secret, **options))
-
-
-def code_of(call, **parameters):
-    try:
-        call(**parameters)
-    except ClientError as error:
-        return error.response["Error"]["Code"]
-    return None
 
 
 def signed(node, key, *, service="sqs", age_s=0, expires_s=None, target="/", headers=LIST_QUEUES, body=b"{}"):

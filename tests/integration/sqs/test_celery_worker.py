@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.conformance.sources import venv
-from tests.integration.celery_app import QUEUE
-from tests.integration.test_celery import Shop
+from tests.integration.interop.celery_app import QUEUE
+from tests.integration.interop.celery_shop import Shop
 
 
 @pytest.mark.verify

@@ -10,6 +10,8 @@ from contextlib import closing
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.integration.sqs.messages_helpers import send_trace_header
+
 
 @pytest.fixture
 def url(sqs, name):
@@ -53,12 +55,6 @@ def test_round_trip_is_lossless(sqs, url):
     assert message["MD5OfMessageAttributes"] == sent["MD5OfMessageAttributes"]
     assert message["Attributes"]["AWSTraceHeader"] == "Root=1"
     assert abs(int(message["Attributes"]["SentTimestamp"]) / 1_000 - time.time()) < 60
-
-
-def send_trace_header(client, value):
-    client.meta.events.register(
-        "before-send", lambda request, **_: request.headers.update({"X-Amzn-Trace-Id": value})
-    )
 
 
 def test_http_trace_header_applies_unless_the_message_has_its_own(sqs, url):

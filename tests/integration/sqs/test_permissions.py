@@ -7,9 +7,9 @@ import pytest
 from botocore import xform_name
 
 from gateways.sqs.handlers import HANDLERS
+from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.sqs.auth_helpers import client_of, code_of, new_user
 from tests.integration.sqs.broker import running_broker
-from tests.integration.sqs.test_auth import client_of, code_of, new_user
-from tests.integration.test_authentication import ADMIN, password_flags
 
 RIGHTS = ("read", "write", "configure")
 DENIED = ("AccessDenied", "AuthorizationError")

@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import re
 import signal
 from contextlib import closing
 from http.client import HTTPConnection
@@ -16,6 +15,7 @@ from botocore.exceptions import ClientError
 from tests.integration.amqp.broker import wait_until
 from tests.integration.secured import Authority
 from tests.integration.sqs.broker import running_broker
+from tests.integration.sqs.protocols_helpers import metric
 
 
 @pytest.fixture
@@ -27,12 +27,6 @@ def connection(broker):
 def query(connection, path="/", **form):
     connection.request("POST", path, urlencode(form), {"Content-Type": "application/x-www-form-urlencoded"})
     return ElementTree.fromstring(connection.getresponse().read())
-
-
-def metric(broker, series):
-    with urlopen(f"http://{broker.ready['http']}/metrics") as page:
-        match = re.search(re.escape(series) + r" (\d+)", page.read().decode())
-    return int(match[1]) if match else 0
 
 
 def start_long_poll(broker, connection, name):

@@ -7,6 +7,8 @@ from contextlib import closing
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.integration.sqs.redrive_helpers import wait_for
+
 
 def arn(name):
     return f"arn:aws:sqs:us-east-1:123456789012:{name}"
@@ -62,14 +64,6 @@ def finds_nothing(sqs, url):
 def backlog(sqs, url):
     names = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]
     return sum(map(int, sqs.get_queue_attributes(QueueUrl=url, AttributeNames=names)["Attributes"].values()))
-
-
-def wait_for(condition):
-    deadline = time.monotonic() + 30
-    while not (result := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-    return result
 
 
 def tasks(sqs, name):

@@ -7,8 +7,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.integration.sqs.broker import running_broker
-from tests.integration.sqs.test_sns import bodies, code, subscribed
-from tests.integration.sqs.test_visibility import attribute, create, policy, receive
+from tests.integration.sqs.sns_helpers import bodies, code, subscribed
+from tests.integration.sqs.visibility_helpers import attribute, create, policy, receive
 
 HOME, OTHER = "us-east-1", "eu-central-1"
 

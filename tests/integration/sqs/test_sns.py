@@ -6,41 +6,16 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from botocore.config import Config
-from botocore.exceptions import ClientError
 
+from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.sqs.auth_helpers import client_of, new_user
 from tests.integration.sqs.broker import running_broker
-from tests.integration.sqs.test_auth import client_of, new_user
-from tests.integration.sqs.test_messages import send_trace_header
-from tests.integration.sqs.test_protocols import metric
-from tests.integration.sqs.test_redrive import wait_for
-from tests.integration.test_authentication import ADMIN, password_flags
+from tests.integration.sqs.messages_helpers import send_trace_header
+from tests.integration.sqs.protocols_helpers import metric
+from tests.integration.sqs.redrive_helpers import wait_for
+from tests.integration.sqs.sns_helpers import bodies, code, received, subscribed
 
 FIFO = {"FifoTopic": "true", "ContentBasedDeduplication": "true"}
-
-
-def subscribed(sns, sqs, topic, name, **attributes):
-    """Create a queue and subscribe it. Return its URL and the subscription's ARN."""
-    url = sqs.create_queue(QueueName=name, Attributes={"FifoQueue": "true"} if ".fifo" in name else {})["QueueUrl"]
-    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
-    return url, sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes=attributes)[
-        "SubscriptionArn"
-    ]
-
-
-def received(sqs, url):
-    """A publish returns after its copies are stored, so there is no need to wait."""
-    options = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"], "AttributeNames": ["All"]}
-    return sqs.receive_message(QueueUrl=url, **options).get("Messages", [])
-
-
-def bodies(sqs, url):
-    return [message["Body"] for message in received(sqs, url)]
-
-
-def code(call, **params):
-    with pytest.raises(ClientError) as caught:
-        call(**params)
-    return caught.value.response["Error"]["Code"]
 
 
 def text(value):

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.integration.sqs.test_sns import bodies, code, subscribed
+from tests.integration.sqs.sns_helpers import bodies, code, subscribed
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.sqs.auth_helpers import client_of, code_of, new_user
 from tests.integration.sqs.broker import running_broker
-from tests.integration.sqs.test_auth import client_of, code_of, new_user
-from tests.integration.test_authentication import ADMIN, password_flags
 
 
 @pytest.fixture

@@ -1,41 +1,16 @@
 """Receipt handles after their timeout, the move to the dead-letter queue, and retries in FIFO queues."""
 
-import json
-
 from tests.integration.amqp.broker import wait_until
-from tests.integration.sqs.test_sns import code
-
-FIFO = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
-
-
-def create(sqs, name, *bodies, **attributes):
-    """On a FIFO queue, a body's first letter is its group."""
-    fifo = name.endswith(".fifo")
-    url = sqs.create_queue(QueueName=name, Attributes=attributes | (FIFO if fifo else {}))["QueueUrl"]
-    for body in bodies:
-        sqs.send_message(QueueUrl=url, MessageBody=body, **({"MessageGroupId": body[0]} if fifo else {}))
-    return url
-
-
-def receive(sqs, url, count=10, **options):
-    response = sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=count, AttributeNames=["All"], **options)
-    return response.get("Messages", [])
+from tests.integration.sqs.sns_helpers import code
+from tests.integration.sqs.visibility_helpers import attribute, create, policy, receive
 
 
 def bodies(messages):
     return [message["Body"] for message in messages]
 
 
-def attribute(sqs, url, name):
-    return sqs.get_queue_attributes(QueueUrl=url, AttributeNames=[name])["Attributes"][name]
-
-
 def hide(sqs, url, message, seconds):
     sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=seconds)
-
-
-def policy(sqs, dead, count):
-    return json.dumps({"deadLetterTargetArn": attribute(sqs, dead, "QueueArn"), "maxReceiveCount": count})
 
 
 def test_late_heartbeat_hides_the_message_and_is_no_receive(sqs, name):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import shutil
 import subprocess
 from copy import deepcopy
-from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
@@ -14,22 +13,9 @@ import yaml
 
 from plait.config.settings import Settings, fields, load
 from plait.serve import plan_startup
+from tests.unit.deploy.kubernetes_helpers import MANIFESTS, ROOT, VERSIONS, named
 
-ROOT = Path(__file__).resolve().parents[3]
-MANIFESTS = [
-    document
-    for file in sorted((ROOT / "deploy/kubernetes").glob("*.yaml"))
-    for document in yaml.safe_load_all(file.read_text())
-    if document is not None
-]
-VERSIONS = ("1.28", "1.31", "1.34", "1.36")
-"""Versions of Kubernetes."""
 LABELS = {"app.kubernetes.io/name": "plait"}
-
-
-def named(kind: str, name: str = "plait") -> dict[str, Any]:
-    (found,) = [each for each in MANIFESTS if (each["kind"], each["metadata"]["name"]) == (kind, name)]
-    return dict(found)
 
 
 POD = named("StatefulSet")["spec"]["template"]["spec"]

@@ -8,10 +8,7 @@ import pytest
 import yaml
 
 from tests.tidy.metrics import PREFIX, all_metrics
-from tests.tidy.repository import ROOT
-
-FOLDER = ROOT / "deploy/monitoring"
-PAGE = ROOT / "docs/operations/alerts.md"
+from tests.unit.deploy.monitoring_helpers import FOLDER, PAGE
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not on PATH")

@@ -35,7 +35,7 @@ from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise, rejected
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog
-from tests.unit.node.partition.test_settings_barrier import SlowGroup
+from tests.unit.node.partition.settings_barrier_helpers import SlowGroup
 
 NS_PER_MS = 1_000_000
 LEASES_MS = (40, 5_000)

@@ -7,7 +7,7 @@ import pytest
 from cluster.auth.access_keys import KEYS_PER_USER_MAX
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import CreateAccessKey, CreateAccount, DeleteAccessKey, DeleteAccount
-from tests.unit.cluster.auth.test_accounts import HASH, apply, cluster
+from tests.unit.cluster.auth.accounts_helpers import HASH, apply, cluster
 
 USERS = ("kim", "lee")
 

@@ -4,22 +4,9 @@ import pytest
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import CreateAccount, EnableAuthentication
-from cluster.model.commands import Bootstrap, RegisterNode, encode_command
-from plait.wire.passwords import hash_password
+from tests.unit.cluster.auth.accounts_helpers import HASH, apply, cluster
 
-HASH = hash_password("pencil", bytes(16), 1_000)
 ENABLE = EnableAuthentication(HASH, b"key", False, 0)
-
-
-def apply(catalogue, command):
-    return catalogue.apply_command(catalogue.applied_index + 1, encode_command(command))
-
-
-def cluster(features):
-    catalogue = Catalogue()
-    apply(catalogue, Bootstrap("cluster", 0))
-    apply(catalogue, RegisterNode(1, "node", 0, 1, "", "", "", features))
-    return catalogue
 
 
 @pytest.mark.parametrize(("features", "enabled"), [(5, False), (6, True)])

@@ -6,30 +6,22 @@ from typing import Any
 
 import pytest
 
-from plait.wire.batch import BatchLimits, RecordRun, iterate_run, positions, read_header, run_of
-from plait.wire.batch.header import HEADER_BYTES
+from plait.wire.batch import BatchLimits, RecordRun, iterate_run
 from plait.wire.errors import NotFound
 from plait.wire.native.requests import core
 from plait.wire.native.requests.queue_admin import Claim
 from plait.wire.native.responses import ConsumerGone, Deliver, Delivered, Failed, Ok
+from tests.unit.gateways.native.consume_helpers import leased
 from tests.unit.gateways.native.scripted import (
     ScriptedAttachment,
     ScriptedBroker,
     Settled,
     Talk,
-    batch,
     errors,
     give,
 )
 
 OK = memoryview(b"")
-
-
-def leased(*values: bytes, lease_id: int = 1, deliveries: int = 1) -> Delivered:
-    data = batch(*values)
-    body = memoryview(data)[HEADER_BYTES:]
-    run = run_of(read_header(data), body, positions(body), 0, len(values) - 1)
-    return Delivered(lease_id, deliveries, run)
 
 
 class Consuming:

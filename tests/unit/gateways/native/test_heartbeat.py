@@ -11,10 +11,10 @@ from plait.client.network.environment import ClientEnvironment
 from plait.wire.native import responses
 from plait.wire.native.features import OPTION_HEARTBEAT
 from plait.wire.native.requests import core
-from tests.integration.test_cluster_simulated import ClientStream
+from tests.integration.simulated_cluster import ClientStream
 from tests.unit.gateways.native.raw import RawClient
 from tests.unit.gateways.native.scripted import Published, ScriptedAttachment, batch
-from tests.unit.gateways.native.test_server import Served, served
+from tests.unit.gateways.native.server_helpers import Served, served
 
 
 async def negotiate(server: Served, expected_ms: int | None = 60_000) -> RawClient:

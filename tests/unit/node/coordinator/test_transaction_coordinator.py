@@ -15,7 +15,7 @@ from replication.machine.interface import Entry, Role, RoleChange
 from replication.runtime.actor import Host
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise
-from tests.unit.node.partition.test_settings_barrier import SlowGroup
+from tests.unit.node.partition.settings_barrier_helpers import SlowGroup
 
 
 class Leader:

@@ -13,7 +13,7 @@ from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from replication.machine.interface import Entry
 from tests.unit.node.memory_log import batch_entry
-from tests.unit.node.state.test_subscriptions import PLAIN, STRICT, Topic
+from tests.unit.node.state.subscriptions_helpers import PLAIN, STRICT, Topic
 
 
 def subscribed(rules: list[Any] = PLAIN) -> Topic:

@@ -9,17 +9,10 @@ import pytest
 from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import LEASED, RETURNED
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
-from node.delivery.subscription import SharedSubscription
 from node.dispatch.lease_selector import LeaseSelector
 from node.state.dedup import DedupTable
 from replication.machine.interface import run_steps
-
-
-def queue_of(groups):
-    shared = SharedSubscription()
-    for offset, group in enumerate(groups):
-        shared.add_records(0, RecordAttributes(offset, offset, group=group))
-    return shared
+from tests.unit.node.delivery.group_leases_helpers import queue_of
 
 
 def receive(shared, lease_id, limit, now_ms=0, replica=None):

@@ -16,7 +16,7 @@ from node.partition.browse.trace import trace_record
 from node.records.entries import Command
 from node.state.machine import PartitionState
 from tests.unit.node.delivery.attributes_model import DONE
-from tests.unit.node.delivery.test_attributes_model import HISTORIES, History
+from tests.unit.node.delivery.attributes_model_helpers import HISTORIES, History
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 LEASE_MS = 100

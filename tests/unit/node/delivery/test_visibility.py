@@ -11,7 +11,7 @@ from node.delivery.record_state import Rules
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.dispatch.lease_selector import LeaseSelector
 from replication.machine.interface import run_steps
-from tests.unit.node.delivery.test_group_leases import queue_of
+from tests.unit.node.delivery.group_leases_helpers import queue_of
 
 LEASE_MS, MAX_RECEIVES = 20, 3
 

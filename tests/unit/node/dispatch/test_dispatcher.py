@@ -19,7 +19,7 @@ from plait.wire.errors import PlaitError, StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
-from tests.unit.node.partition.reading.test_fetch import NurseryTasks
+from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
 
 
 class Queue:

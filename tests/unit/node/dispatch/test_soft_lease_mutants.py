@@ -13,7 +13,7 @@ from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.partition.leader import PartitionLeader
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught
-from tests.unit.node.dispatch.test_soft_leases import HISTORIES, run_history
+from tests.unit.node.dispatch.soft_leases_helpers import HISTORIES, run_history
 
 MUTANTS = (
     Mutant(

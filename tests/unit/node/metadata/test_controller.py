@@ -31,7 +31,7 @@ from node.metadata.controller import Controller, ControllerSettings
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise, rejected
 from tests.unit.cluster.logged_catalogue import CatalogueHarness
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 class Cluster:

@@ -28,7 +28,7 @@ from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 OLD = LEVEL_5 - 1
 

@@ -21,7 +21,7 @@ from node.monitoring.resource_monitor import (
 from node.raft_groups.leadership_log import LeadershipLog
 from replication.runtime.environment import Environment, Memory
 from replication.storage.store import Store
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 class Disk:

@@ -10,7 +10,7 @@ from node.records.entries import batch_of
 from node.records.validation import check_batch
 from plait.wire.batch import BatchBuilder, BatchLimits, encode_batch, read_header, validate
 from plait.wire.batch.header import with_max_timestamp
-from tests.unit.node.partition.test_forward_retries import Leader
+from tests.unit.node.partition.forward_retries_helpers import Leader
 
 
 def test_the_leader_epoch_is_the_raft_term():

@@ -7,30 +7,10 @@ from node.delivery import overflow
 from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.consumer import Consumer, LeasedRun
 from node.partition.mailbox import Alarm
-from node.partition.publish import Publish
-from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.headers.delivery import Delivery
-from tests.unit.node.partition.test_settings_barrier import Queue
-
-
-def publish(queue: Queue, *asked: Delivery) -> None:
-    builder = BatchBuilder()
-    for each in asked:
-        builder.append(b"x", headers=each.headers(), timestamp_ms=1)
-    batch = builder.build()
-    queue.partition.post(Publish(batch, read_header(batch), "c"))
-    queue.commit()
-
-
-def consume(queue: Queue, prefetch: int) -> list[LeasedRun]:
-    delivered: list[LeasedRun] = []
-    consumer = Consumer("1.1.1", QUEUE_SUBSCRIPTION, prefetch, 30_000, delivered.extend, lambda error: None)
-    queue.partition.dispatcher.add(consumer, queue.partition.state.shared[QUEUE_SUBSCRIPTION])
-    queue.commit()
-    return delivered
+from tests.unit.node.partition.delayed_delivery_helpers import consume, publish
+from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 
 def wake(queue: Queue, now_ms: int) -> None:

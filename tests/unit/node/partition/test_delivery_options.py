@@ -25,8 +25,8 @@ from plait.wire.errors import BadRequest, Overloaded, Unavailable
 from plait.wire.headers.delivery import Delivery
 from replication.machine.interface import Entry
 from tests.unit.node.memory_log import command_entry
-from tests.unit.node.partition import test_delayed_delivery as deliveries
-from tests.unit.node.partition.test_settings_barrier import Queue
+from tests.unit.node.partition import delayed_delivery_helpers as deliveries
+from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 NOW = 1_000
 

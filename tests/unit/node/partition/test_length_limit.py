@@ -20,7 +20,7 @@ from node.records.entries import KIND_BATCH, Command, decode_commands, read_attr
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
-from tests.unit.node.partition.test_settings_barrier import Queue
+from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 
 class AmqpQueue(Queue):

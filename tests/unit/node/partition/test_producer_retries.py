@@ -6,7 +6,7 @@ from cluster.model.topic_settings import settings_from
 from node.partition.mailbox import Published
 from node.partition.publish import Publish
 from plait.wire.batch import BatchBuilder, read_header
-from tests.unit.node.partition.test_forward_retries import Leader
+from tests.unit.node.partition.forward_retries_helpers import Leader
 
 
 def send(leader: Leader, sequence: int) -> Publish:

@@ -17,7 +17,7 @@ from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise
 from tests.unit.cluster.logged_catalogue import CatalogueHarness as Definitions
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 ME, OTHER, THIRD = 1, 2, 3
 

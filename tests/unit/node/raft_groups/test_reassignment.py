@@ -19,8 +19,8 @@ from replication.runtime.actor import Host
 from replication.runtime.promise import Promise, rejected
 from tests.sim.environment import sim_environment
 from tests.unit.cluster.logged_catalogue import CatalogueHarness
-from tests.unit.replication.group.test_failed_disk import RecordingMachine
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.group.failed_disk_helpers import RecordingMachine
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 from tests.unit.replication.storage.world import new_disk, opened
 
 

@@ -16,8 +16,8 @@ from replication.group.driver import Group
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise, rejected
-from tests.unit.cluster.catalogue.test_machine import CatalogueHarness
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.cluster.logged_catalogue import CatalogueHarness
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 def unsettled() -> tuple[Catalogue, Group]:

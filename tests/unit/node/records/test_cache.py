@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from collections.abc import Callable
+from typing import Any, cast
 
 import pytest
-import trio
 
 from node.records import cache as source_module
 from node.records import decompress
@@ -18,8 +17,7 @@ from plait.wire.errors import BatchInvalid, StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry
-
-T = TypeVar("T")
+from tests.unit.node.records.cache_helpers import T, Threads
 
 
 def values(source: RecordCache, first: int, last: int) -> tuple[list[bytes | None], int]:
@@ -98,21 +96,6 @@ def test_decoded_batches_are_limited_by_count_and_size(monkeypatch: pytest.Monke
     values(source, 0, 0)
     assert list(source._decoded) == [0], "the newest stays whatever its size"
     assert source._decoded_bytes == len(source._decoded[0].body)
-
-
-class Threads:
-    """Runs offloaded work inline and counts the calls."""
-
-    def __init__(self) -> None:
-        self.works = 0
-
-    def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
-        raise AssertionError("nothing is spawned")
-
-    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
-        self.works += 1
-        await trio.lowlevel.checkpoint()
-        return work()
 
 
 def log_of_large_batches() -> MemoryLog:

@@ -18,8 +18,8 @@ from plait.wire.filters import Filter
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise
 from tests.unit.node.memory_log import claiming
-from tests.unit.node.records.test_cache import Threads
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.node.records.cache_helpers import Threads
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 WANTED = Filter(pattern="yes")
 

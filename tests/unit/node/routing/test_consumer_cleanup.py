@@ -12,7 +12,7 @@ from node.routing.consumer_cleanup import PENDING_MAX, REPORT_CONSUMERS, Consume
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 class Leaders:

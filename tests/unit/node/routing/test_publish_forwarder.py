@@ -37,7 +37,7 @@ from replication.peers.peers import Peers
 from replication.runtime.poller import Poller
 from replication.runtime.promise import Promise
 from replication.runtime.real import RealTasks
-from tests.unit.node.partition.test_settings_barrier import Queue
+from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ import pytest
 
 from node.delivery.attributes import RecordAttributes
 from node.records.entries import Command
-from tests.unit.node.state.test_transactions import Log
+from tests.unit.node.state.transactions_helpers import Log
 
 RECORDS = 20
 

@@ -38,6 +38,7 @@ from plait.wire.headers.delivery import Delivery, read_delivery
 from replication.machine.interface import Entry, Range
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, entry_with
+from tests.unit.node.state.dead_letter_outbox_helpers import source_of
 
 T = TypeVar("T")
 LETTER = DeadLetterSource("jobs", 7)
@@ -115,11 +116,6 @@ def test_restored_outbox_behaves_identically(before: list[Range], moves: int, af
         moved = head(outbox)
         assert restored.complete(*moved)
         assert outbox.complete(*moved)
-
-
-def source_of(*values: bytes) -> tuple[MemoryLog, RecordCache]:
-    log = MemoryLog([batch_entry(offset + 1, offset, value) for offset, value in enumerate(values)])
-    return log, RecordCache(cast(GroupLog, log))
 
 
 async def test_batch_has_origin_headers_and_continues_the_sequence() -> None:

@@ -12,19 +12,9 @@ from hypothesis import strategies as st
 from cluster.model.topic_settings import TopicSettings
 from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_ATTRIBUTES, VERSION_DISCARDS, Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
-from plait.wire.batch import BatchBuilder
 from replication.machine.interface import Entry
-from tests.unit.node.memory_log import batch_entry, command_entry, entry_with
-
-
-def entry_of(state: PartitionState, index: int, producer: int, count: int, stamp_ms: int) -> Entry:
-    """Build the producer's next batch in sequence."""
-    known = state.producers.get(producer)
-    sequence = known.batches[-1][1] + 1 if known is not None else 0
-    builder = BatchBuilder(producer_id=producer, producer_epoch=0, base_sequence=sequence)
-    for _ in range(count):
-        builder.append(b"x" * count, timestamp_ms=stamp_ms)
-    return entry_with(index, state.next_offset, builder.build(), stamp_ms)
+from tests.unit.node.memory_log import batch_entry, command_entry
+from tests.unit.node.state.machine_helpers import entry_of
 
 
 class Leader:

@@ -8,7 +8,7 @@ from node.delivery.lease_owners import COUNTED_REQUEST, anonymous_owner
 from node.delivery.record_state import CRASHED, EXCUSED
 from node.records.entries import Command
 from node.state.redrive import TASKS_MAX, RedriveSpec
-from tests.unit.node.state.test_lease_loss import RECORDS, Replicas
+from tests.unit.node.state.lease_loss_helpers import RECORDS, Replicas
 
 
 @pytest.mark.parametrize("loss", [CRASHED, EXCUSED])

@@ -8,7 +8,7 @@ from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, ORIGINAL_REMOVED
 from plait.wire.errors import Unavailable
-from tests.unit.node.state.test_subscriptions import PLAIN, STRICT, Topic
+from tests.unit.node.state.subscriptions_helpers import PLAIN, STRICT, Topic
 
 OFFSETS = st.integers(0, 9)
 ACTIONS = st.sampled_from(["ack", "ack", "redeliver", "redeliver", "retry", "seek", "trim", "restore"])

@@ -3,7 +3,7 @@
 from node.records.entries import Command
 from node.state.dead_letter_outbox import ERRORS_BYTES_MAX, SHORT_ERROR_BYTES, Outbox
 from node.state.machine import PartitionState
-from tests.unit.node.state.test_subscriptions import STRICT, Topic
+from tests.unit.node.state.subscriptions_helpers import STRICT, Topic
 
 
 def test_error_survives_a_snapshot_and_adds_no_field_if_empty():

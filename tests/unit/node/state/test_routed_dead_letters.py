@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from node.records.entries import Command
 from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.machine import PartitionState
-from tests.unit.node.state.test_handlers import Log
+from tests.unit.node.state.handlers_helpers import Log
 
 RECORDS = 24
 TARGETS = st.sampled_from([7, 8, 9])

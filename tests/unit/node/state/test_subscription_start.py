@@ -11,7 +11,7 @@ from node.dispatch.lease_selector import LeaseSelector
 from node.partition.browse.trace import trace_record
 from node.records.entries import Command
 from node.state.machine import PartitionState
-from tests.unit.node.state.test_transactions import UNTIL_MS, Log
+from tests.unit.node.state.transactions_helpers import UNTIL_MS, Log
 
 RULES = list(Rules())
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Any
 
 import cbor2
 import pytest
@@ -12,43 +11,12 @@ from hypothesis import strategies as st
 
 from cluster.catalogue import topics
 from cluster.model.topic_settings import TopicSettings
-from node.delivery.record_state import Rules
 from node.partition.retention.topic_retention import trim_commands
 from node.records.entries import Command
 from node.state.compaction import pack_ranges
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
-from node.structures.ranges import Range, normalize
-from tests.unit.node.memory_log import batch_entry, command_entry
-
-PLAIN = list(Rules())
-STRICT = list(Rules(2, True))
-"""Two deliveries, then the dead-letter queue."""
-
-
-class Topic:
-    """A topic's partition, to which commands are applied."""
-
-    def __init__(self, records: int = 10) -> None:
-        self.state = PartitionState(is_queue=False)
-        self.index = 0
-        self.publish(records)
-
-    def publish(self, records: int) -> None:
-        if records:
-            self.index += 1
-            self.state.apply(batch_entry(self.index, self.state.next_offset, *[b"x"] * records))
-
-    def do(self, *command: Any, stamp_ms: int = 1) -> Any:
-        self.index += 1
-        return self.state.apply(command_entry(self.index, stamp_ms, list(command)))[0]
-
-    def lease(self, name: str, first: int, last: int, consumer: str = "1.1.1") -> int:
-        lease_id, runs = self.do(Command.LEASE, name, consumer, 100, [[first, last]])
-        assert runs, "it is leased"
-        return int(lease_id)
-
-    def left(self, name: str) -> list[Range]:
-        return self.state.shared[name].live_ranges(self.state.next_offset)
+from node.structures.ranges import normalize
+from tests.unit.node.state.subscriptions_helpers import PLAIN, STRICT, Topic
 
 
 def test_subscriptions_have_independent_positions() -> None:

@@ -12,7 +12,7 @@ from node.delivery import transaction_locks
 from node.state.transactions import Transactions
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught
-from tests.unit.node.state.test_transactions_model import World
+from tests.unit.node.state.transactions_model_helpers import World
 
 MUTANTS = (
     Mutant(

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from node.structures.packed_ranges import PackedRanges
 from node.structures.ranges import Range, normalize
 from node.structures.run_map import HIGHEST_OFFSET
-from tests.unit.node.structures.test_ranges import OFFSETS, RANGES, offsets_of, ranges_of
+from tests.unit.node.structures.ranges_helpers import OFFSETS, RANGES, offsets_of, ranges_of
 
 
 @given(st.lists(st.tuples(st.booleans(), RANGES), max_size=30), RANGES, st.integers(1, 4))

@@ -10,9 +10,8 @@ from hypothesis import strategies as st
 
 from node.structures import ranges
 from node.structures.ranges import Range, RangeSet
+from tests.unit.node.structures.ranges_helpers import OFFSETS, RANGES, offsets_of, ranges_of
 
-OFFSETS = st.integers(0, 40)
-RANGES = st.tuples(OFFSETS, OFFSETS)
 OPERATIONS = st.lists(st.tuples(st.sampled_from(["add", "remove", "take"]), RANGES), max_size=30)
 
 
@@ -22,21 +21,6 @@ def _blocks(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ranges, "BLOCK_EDGES_MAX", request.param)
         yield
-
-
-def offsets_of(pieces: list[Range]) -> set[int]:
-    return {offset for first, last in pieces for offset in range(first, last + 1)}
-
-
-def ranges_of(offsets: set[int]) -> list[Range]:
-    """Reference implementation of range normalization."""
-    result: list[Range] = []
-    for offset in sorted(offsets):
-        if result and result[-1][1] == offset - 1:
-            result[-1] = (result[-1][0], offset)
-        else:
-            result.append((offset, offset))
-    return result
 
 
 @given(OPERATIONS)

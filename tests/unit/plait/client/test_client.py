@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from random import Random
 
 import anyio
@@ -12,31 +12,19 @@ import trio.testing
 
 import plait
 from plait.client.network.connection import DEAD_S
-from plait.client.network.environment import ClientEnvironment
 from plait.client.publishing import accumulator
 from plait.wire.batch import read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_SEEN, FEATURE_WAIT
 from plait.wire.native.requests.core import Commit, Consume, Create, Delete, Describe, Ping, Publish, Settle
+from tests.unit.plait.client.client_helpers import connect, first_of
 from tests.unit.plait.client.peer import Peer, Verdict
 
 
 @pytest.fixture
 def peer() -> Peer:
     return Peer()
-
-
-def connect(peer: Peer, deadline_s: float = 30.0) -> plait.connect:
-    return plait.connect(
-        deadline_s=deadline_s, environment=ClientEnvironment(peer.connect, Random(1), lambda: 1_700_000_000_000)
-    )
-
-
-def first_of(kind: type[Request], verdict: Verdict) -> Callable[[Request], Verdict]:
-    """A script with which the first request of a kind meets its fate."""
-    fates: Iterator[Verdict] = iter([verdict])
-    return lambda request: next(fates, "carry out") if isinstance(request, kind) else "carry out"
 
 
 async def test_publish_returns_its_position(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:

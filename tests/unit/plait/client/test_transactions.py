@@ -13,8 +13,8 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.requests.core import Publish
 from plait.wire.native.requests.transactions import BeginTransaction, EndTransaction
 from plait.wire.native.responses import ok
+from tests.unit.plait.client.client_helpers import connect
 from tests.unit.plait.client.peer import Peer, PeerStream, Verdict
-from tests.unit.plait.client.test_client import connect
 
 
 class Coordinator(Peer):

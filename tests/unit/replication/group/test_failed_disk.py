@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from random import Random
 
 import pytest
@@ -10,46 +9,16 @@ import trio
 from trio.testing import MockClock
 
 from replication.group.driver import Group
-from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange
+from replication.machine.interface import Proposal, Role
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from replication.storage.damage import StorageFailed
 from replication.storage.store import Store
 from tests.sim.environment import sim_environment
 from tests.sim.faults import Fault, FaultKind, OperationKind, PlannedFaults
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.group.failed_disk_helpers import RecordingMachine
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 from tests.unit.replication.storage.world import batch, new_disk, opened
-
-
-class RecordingMachine:
-    """A state machine that keeps what it is told of its role."""
-
-    def __init__(self) -> None:
-        self.changes: list[RoleChange] = []
-        self.applied: list[Entry] = []
-        self.ready = trio.Event()
-        self.fenced = trio.Event()
-
-    def apply(self, entries: Iterable[Entry]) -> None:
-        """See StateMachine."""
-        self.applied.extend(entries)
-
-    def snapshot(self) -> bytes:
-        return b""
-
-    def restore(self, state: bytes) -> RestoreCallback:
-        """See StateMachine."""
-        return lambda: None
-
-    def live_entries(self) -> Sequence[Range]:
-        return ()
-
-    def role_changed(self, change: RoleChange) -> None:
-        self.changes.append(change)
-        if change.ready:
-            self.ready.set()
-        if change.role is Role.FENCED:
-            self.fenced.set()
 
 
 async def test_write_after_disk_failure_finishes_before_replica_stops(

@@ -9,7 +9,7 @@ from replication.group.driver import Group
 from replication.machine.interface import Entry
 from replication.raft.messages import Append, AppendResponse, Message
 from replication.storage.damage import Damage
-from tests.unit.replication.group.test_fenced_replicas import Links, replica
+from tests.unit.replication.group.fenced_replicas_helpers import Links, replica
 
 ROTTEN = Damage("segment", 0, "it has rotted", 4, 4, lost=False, hidden=False)
 

@@ -13,8 +13,8 @@ from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from replication.storage.store import Store
 from tests.sim.environment import sim_environment
-from tests.unit.replication.group.test_failed_disk import RecordingMachine
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.group.failed_disk_helpers import RecordingMachine
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 from tests.unit.replication.storage.world import new_disk, opened
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replication.machine.interface import Proposal
 from replication.raft.messages import AppendResponse, Heartbeat
-from tests.unit.replication.raft.test_damage import leading
+from tests.unit.replication.raft.damage_helpers import leading
 
 
 def propose(core, acknowledged_by=()):

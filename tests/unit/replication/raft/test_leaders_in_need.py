@@ -16,7 +16,7 @@ from replication.raft.messages import (
 )
 from replication.runtime.environment import NS_PER_MS
 from tests.sim.raft.memory_log import Snapshot
-from tests.unit.replication.raft.test_damage import SECOND_NS, SETTINGS, THREE, leading
+from tests.unit.replication.raft.damage_helpers import SECOND_NS, SETTINGS, THREE, leading
 
 
 def test_damaged_leader_transfers_to_a_healthy_follower() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from random import Random
 
 from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
@@ -11,40 +10,7 @@ from replication.raft.log import Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendResponse
 from replication.raft.settings import RaftSettings
-
-SECOND_NS = 1_000_000_000
-
-
-class ListLog:
-    """A log without a past, durable as soon as it is written."""
-
-    snapshot_index = 0
-    last_offset = 0
-
-    def __init__(self, entries: list[Entry]) -> None:
-        self.entries = entries
-
-    @property
-    def last_index(self) -> int:
-        return len(self.entries)
-
-    @property
-    def last_term(self) -> int:
-        return self.entries[-1].term
-
-    def term_at(self, index: int) -> int | None:
-        if index == 0:
-            return 0
-        return self.entries[index - 1].term if index <= len(self.entries) else None
-
-    def cached(self, first_index: int, max_bytes: int) -> list[Entry]:
-        return self.entries[first_index - 1 :]
-
-    def append(self, entries: Sequence[Entry], vote: Vote | None, io: int) -> None:
-        self.entries.extend(entries)
-
-    def truncate_after(self, index: int, io: int) -> None:
-        del self.entries[index:]
+from tests.unit.replication.raft.new_members_helpers import SECOND_NS, ListLog
 
 
 def test_a_learner_that_joins_an_idle_group_gets_the_whole_log() -> None:

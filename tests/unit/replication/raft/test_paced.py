@@ -11,7 +11,7 @@ from replication.raft.log import Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendResponse
 from replication.raft.settings import RaftSettings
-from tests.unit.replication.raft.test_new_members import SECOND_NS, ListLog
+from tests.unit.replication.raft.new_members_helpers import SECOND_NS, ListLog
 
 NOW_NS = 11 * SECOND_NS
 MANY = 4 * THROTTLE_LAG_ENTRIES

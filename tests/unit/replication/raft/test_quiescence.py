@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replication.machine.interface import Role
-from tests.unit.replication.raft.test_damage import leading
+from tests.unit.replication.raft.damage_helpers import leading
 
 
 def test_an_idle_leader_steps_down_when_its_followers_are_down():

@@ -11,8 +11,8 @@ from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendResponse, Removed
 from replication.raft.progress import ReplicationMode
 from replication.raft.settings import RaftSettings
-from tests.unit.replication.raft.test_damage import THREE, leading
-from tests.unit.replication.raft.test_new_members import SECOND_NS, ListLog
+from tests.unit.replication.raft.damage_helpers import THREE, leading
+from tests.unit.replication.raft.new_members_helpers import SECOND_NS, ListLog
 
 
 def told_that_it_is_removed() -> RaftCore:

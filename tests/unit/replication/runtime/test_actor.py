@@ -13,23 +13,11 @@ from trio.testing import MockClock
 
 from replication.runtime import actor as actor_module
 from replication.runtime.actor import Actor, ActorTasks, Host, MailboxFull
-from replication.runtime.environment import TIMER_S_MAX, Clock
+from replication.runtime.environment import TIMER_S_MAX
 from replication.runtime.promise import Promise, rejected
 from tests.sim.environment import sim_environment
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 from tests.unit.replication.storage.world import new_disk
-
-
-class TrioClock(Clock):
-    """The clock of the running loop, which the tests jump."""
-
-    def monotonic_ns(self) -> int:
-        return int(trio.current_time() * 1e9)
-
-    def wall_ms(self) -> int:
-        return int(trio.current_time() * 1e3)
-
-    async def sleep_until(self, deadline_ns: int) -> None:
-        await trio.sleep_until(deadline_ns / 1e9)
 
 
 class Recorder(Actor):

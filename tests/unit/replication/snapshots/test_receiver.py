@@ -33,8 +33,8 @@ from replication.storage.log import GroupLog
 from replication.storage.store import Store
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
-from tests.unit.replication.storage.test_damage import rot
-from tests.unit.replication.storage.test_snapshot_install import by_mark
+from tests.unit.replication.storage.damage_helpers import rot
+from tests.unit.replication.storage.snapshot_install_helpers import by_mark
 from tests.unit.replication.storage.world import (
     TINY,
     Source,

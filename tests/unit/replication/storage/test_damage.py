@@ -12,9 +12,9 @@ from plait.wire.errors import StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.wal_format import HardState
 from tests.sim.disk import SimDisk
+from tests.unit.replication.storage.damage_helpers import SEALED_S, flushed, place_of, rot
 from tests.unit.replication.storage.world import (
     TINY,
-    Source,
     append,
     batch,
     batches,
@@ -26,21 +26,6 @@ from tests.unit.replication.storage.world import (
     plain,
     replayed,
 )
-
-SEALED_S = 1
-
-
-def place_of(disk: SimDisk, content: bytes, folder: str) -> tuple[str, int]:
-    """Where something stands on the disk."""
-    for name in disk.names():
-        if name.startswith(folder) and content in disk.content(name):
-            return name, disk.content(name).index(content)
-    raise AssertionError(f"{content!r} is not in {folder}")
-
-
-def rot(disk: SimDisk, content: bytes, folder: str) -> None:
-    name, position = place_of(disk, content, folder)
-    disk.flip(name, position + 1)
 
 
 async def three_groups() -> SimDisk:
@@ -130,20 +115,6 @@ async def test_a_deletion_in_a_lost_block_is_remembered(autojump_clock: MockCloc
     async with opened(killed(disk)) as store:
         assert store.groups() == [2]
         assert store.log(2).damage is None
-
-
-async def flushed() -> SimDisk:
-    """Group 1 with a snapshot and a segment, group 2 with some entries in the same file."""
-    disk, source = new_disk(), Source()
-    async with opened(disk) as store:
-        log, other = store.create(1), store.create(2)
-        log.attach(source)
-        await append(other, batches(1, 5, 77))
-        await append(log, batches(1, 30, 300))
-        source.index, source.live, source.state = 20, [(0, 10_000)], b"the state of group 1"
-        await fill_file(store, log)
-        await trio.sleep(SEALED_S)
-    return killed(disk)
 
 
 async def test_corruption_in_a_segment_is_found_when_it_is_read_and_the_rest_is_served(

@@ -13,8 +13,8 @@ from replication.storage.damage import INDEX_UNKNOWN, InstallRefused
 from replication.storage.wal_format import HardState
 from tests.sim.disk import SimDisk
 from tests.sim.faults import Fault, FaultKind, OperationKind, PlannedFaults
-from tests.unit.replication.storage.test_damage import SEALED_S, flushed, place_of, rot
-from tests.unit.replication.storage.test_snapshot_install import by_mark, install
+from tests.unit.replication.storage.damage_helpers import SEALED_S, flushed, place_of, rot
+from tests.unit.replication.storage.snapshot_install_helpers import by_mark, install
 from tests.unit.replication.storage.world import (
     TINY,
     Source,

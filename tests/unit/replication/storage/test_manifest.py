@@ -11,7 +11,7 @@ from replication.storage.store import StorageFailed, Store
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.faults import Fault, FaultKind, PlannedFaults
-from tests.unit.replication.storage.test_damage import flushed
+from tests.unit.replication.storage.damage_helpers import flushed
 from tests.unit.replication.storage.world import TINY, append, batch, fill_file, killed, new_disk, opened
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from random import Random
 
 import pytest
@@ -19,7 +18,8 @@ from replication.storage.wal_format import HardState
 from tests.sim.crash import Survival
 from tests.sim.environment import sim_environment
 from tests.sim.faults import Fault, FaultKind, Operation, OperationKind, PlannedFaults
-from tests.unit.replication.storage.test_damage import SEALED_S, rot
+from tests.unit.replication.storage.damage_helpers import SEALED_S, rot
+from tests.unit.replication.storage.snapshot_install_helpers import by_mark, install
 from tests.unit.replication.storage.world import (
     TINY,
     Source,
@@ -36,25 +36,6 @@ from tests.unit.replication.storage.world import (
     replayed,
     truncate,
 )
-
-
-async def install(
-    log: GroupLog, index: int, entries: Sequence[Entry], *, term: int = 5, agreed: int = 0, live: bool = True
-) -> None:
-    """All of one install."""
-    one = log.begin_install(index, term, agreed)
-    await one.add(entries)
-    await one.commit(b"from the leader", [(0, 100_000)] if live else None, 10 * index + 9)
-
-
-async def by_mark(log: GroupLog) -> list[tuple[int, int, int, int, int, bytes]]:
-    """Everything with a span."""
-    found: list[Entry] = []
-    mark = 0
-    while entries := await log.read_from_offset(mark, 700):
-        found += entries
-        mark = entries[-1].base_offset + entries[-1].record_count
-    return plain(found)
 
 
 async def test_snapshot_replaces_a_lagging_log(autojump_clock: MockClock) -> None:

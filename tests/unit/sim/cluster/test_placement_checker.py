@@ -21,7 +21,7 @@ from cluster.model.commands import (
 )
 from replication.raft.membership import Membership
 from tests.sim.cluster.brokers.placement_checker import Standing, unrest
-from tests.unit.cluster.catalogue.test_machine import CatalogueHarness
+from tests.unit.cluster.logged_catalogue import CatalogueHarness
 
 
 @dataclass

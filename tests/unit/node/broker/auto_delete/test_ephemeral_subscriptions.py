@@ -16,7 +16,7 @@ from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host
 from replication.runtime.promise import Promise, rejected
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 ALMOST_S = GRACE_PERIOD_MS / 1_000 - 2
 

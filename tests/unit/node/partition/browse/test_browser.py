@@ -25,9 +25,9 @@ from replication.machine.interface import run_steps
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 from tests.unit.node.delivery.attributes_model import DONE, NEW, SCHEDULED, Cell
-from tests.unit.node.delivery.test_attributes_model import HISTORIES, History
+from tests.unit.node.delivery.attributes_model_helpers import HISTORIES, History
 from tests.unit.node.memory_log import MemoryLog, entry_with
-from tests.unit.node.partition.reading.test_fetch import NurseryTasks
+from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
 
 ALL = PeekQuery("", "offset", 9, 0, 1_000, "", "", None, 0, I63_MAX)
 HELD = PendingQuery("", 0, 1_000, "", 0)

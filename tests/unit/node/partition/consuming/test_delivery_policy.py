@@ -18,17 +18,10 @@ from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
+from tests.unit.node.partition.consuming.delivery_policy_helpers import ManualClock
 
 RECORDS = 40
 PREFETCH = 4
-
-
-class ManualClock:
-    def __init__(self) -> None:
-        self.now_ns = 0
-
-    def monotonic_ns(self) -> int:
-        return self.now_ns
 
 
 class Queue:

@@ -19,8 +19,8 @@ from plait.wire.filters import Filter
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, command_entry, entry_with
-from tests.unit.node.partition.reading.test_fetch import NurseryTasks
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 class Topic:

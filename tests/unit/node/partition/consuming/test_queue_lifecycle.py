@@ -18,7 +18,7 @@ from node.records.entries import Command
 from node.state.machine import PartitionState
 from replication.runtime.promise import Promise
 from tests.unit.node.memory_log import command_entry
-from tests.unit.node.partition.consuming.test_delivery_policy import ManualClock
+from tests.unit.node.partition.consuming.delivery_policy_helpers import ManualClock
 
 
 class InstantClock(ManualClock):

@@ -17,7 +17,7 @@ from node.records.entries import Command
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.filters import Filter
 from replication.runtime.environment import Tasks
-from tests.unit.node.partition.test_settings_barrier import Queue
+from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 
 class Events(Queue):

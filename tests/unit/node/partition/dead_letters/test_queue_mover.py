@@ -14,8 +14,8 @@ from node.partition.mailbox import Published
 from node.state.dead_letter_outbox import DeadLetterSource, Outbox
 from plait.wire.errors import NotFound, Overloaded
 from replication.runtime.promise import Promise, rejected
-from tests.unit.node.state.test_dead_letter_outbox import source_of
-from tests.unit.replication.runtime.test_actor import TrioClock
+from tests.unit.node.state.dead_letter_outbox_helpers import source_of
+from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 class _Queue:

@@ -17,7 +17,7 @@ from node.partition.retention import compaction as log_cleaner
 from node.records.entries import Command
 from node.state import time_index
 from node.state.machine import PartitionState
-from tests.unit.node.partition.retention.test_compaction import World
+from tests.unit.node.partition.retention.compaction_helpers import World
 
 HOUR_MS = 3_600_000
 

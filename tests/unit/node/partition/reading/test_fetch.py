@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import cast
 
 import pytest
 import trio
@@ -20,23 +19,7 @@ from plait.wire.errors import OffsetOutOfRange, StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, claiming, command_entry, entry_with
-
-T = TypeVar("T")
-
-
-class NurseryTasks:
-    """Tasks in the test's own nursery."""
-
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
-        self.thread_queues: list[str] = []
-
-    def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
-        self._nursery.start_soon(run, *args, name=name)
-
-    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
-        self.thread_queues.append(thread_queue)
-        return work()
+from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
 
 
 def readers_of(nursery: trio.Nursery) -> tuple[FetchHandler, PartitionState, MemoryLog]:

@@ -12,8 +12,8 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_ID
 from plait.wire.native.requests.core import Delete, Hello
 from plait.wire.native.requests.queue_admin import Purge
+from tests.unit.plait.client.client_helpers import connect, first_of
 from tests.unit.plait.client.peer import Peer, Verdict
-from tests.unit.plait.client.test_client import connect, first_of
 
 
 @pytest.fixture

@@ -1,0 +1,1 @@
+"""Logins, permissions, TLS and cluster secrets."""

@@ -1,0 +1,27 @@
+"""What test_authentication.py shares with other tests."""
+
+from plait.bench.harness.broker_process import environment
+from tests.integration.forked_cli import run_cli
+
+SECRET = "s3cr3t"
+"""Part of every password in this file."""
+ADMIN = {"user": "admin", "password": f"{SECRET}-admin"}
+
+
+def password_flags(folder, password=ADMIN["password"]):
+    (folder / "password").write_text(f"{password}\n")
+    return ["--admin-password-file", str(folder / "password")]
+
+
+def assert_no_secret(text):
+    assert SECRET not in text
+    assert "SCRAM-SHA-256$" not in text
+
+
+def cli(broker, *arguments, stdin="", **variables):
+    variables = {"PLAIT_SERVER": broker.address, "PLAIT_USER": "admin", **variables}
+    env = environment({"PLAIT_PASSWORD": ADMIN["password"], **variables})
+    done = run_cli(arguments, stdin=stdin.encode(), env=env, cwd=None, timeout_s=30)
+    output = (done.stdout + done.stderr).decode()
+    assert_no_secret(output)
+    return done.returncode, output

@@ -1,0 +1,124 @@
+"""The secured Compose, Kubernetes and systemd files, with the secrets that deploy/make-secrets creates."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from contextlib import ExitStack
+from copy import deepcopy
+
+import kubernetes_validate
+import pytest
+import yaml
+
+import plait
+import plait.blocking
+from plait.config.settings import fields, load
+from plait.serve import plan_startup
+from tests.compat.processes import wait_until
+from tests.integration.brokers import ROOT, page
+from tests.integration.clusters import free_port
+from tests.integration.secured import running
+from tests.unit.deploy import compose_helpers, kubernetes_helpers
+
+pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="deploy/make-secrets needs openssl")
+
+
+@pytest.fixture(scope="module")
+def secrets(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("secrets")
+    for _ in ("create", "renew"):
+        subprocess.run([ROOT / "deploy/make-secrets", folder, "127.0.0.1", "*.plait-nodes.shop.svc"], check=True)
+    (folder / "cluster-secret").write_text("sixteen characters")
+    return folder
+
+
+def compose(secrets):
+    override = yaml.safe_load((ROOT / "deploy/compose/secure.yml").read_text())
+    assert tuple(override["services"]) == compose_helpers.NODES
+    service = override["services"]["node1"]
+    variables = compose_helpers.variables("node1") | service["environment"]
+    assert set(variables) <= compose_helpers.KNOWN
+    mounted = {
+        f"/run/secrets/{name}": str(secrets / override["secrets"][name]["file"].removeprefix("secrets/"))
+        for name in service["secrets"]
+    }
+    return load([], {name: mounted.get(value, value) for name, value in variables.items()})
+
+
+def kubernetes(secrets):
+    manifest = deepcopy(kubernetes_helpers.named("StatefulSet"))
+    [patch] = yaml.safe_load((ROOT / "deploy/kustomization.yaml").read_text())["patches"]
+    for step in yaml.safe_load((ROOT / "deploy" / patch["path"]).read_text()):
+        *path, last = (
+            int(key) if key.isdigit() else key.replace("~1", "/") for key in step["path"].split("/")[1:]
+        )
+        parent = manifest
+        for key in path:
+            parent = parent[key]
+        if step["op"] == "test":
+            assert parent[last] == step["value"]
+        elif step["op"] == "remove":
+            del parent[last]
+        elif last == "-":
+            parent.append(step["value"])
+        else:
+            parent[last] = step["value"]
+    kubernetes_validate.validate(manifest, kubernetes_helpers.VERSIONS[-1], strict=True)
+    pod = manifest["spec"]["template"]["spec"]
+    [container] = pod["containers"]
+    documented = {
+        "plait-cluster": {"secret": "cluster-secret"},
+        "plait-admin": {"password": "admin-password"},
+        "plait-tls": {"tls.crt": "server.pem", "tls.key": "server.key"},
+        "plait-peer-tls": {"tls.crt": "peer.pem", "tls.key": "peer.key", "ca.crt": "peer-ca.pem"},
+    }
+    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+    command = "\n".join(container["args"]).replace("$(POD_NAME)", "plait-0").replace("$(POD_NAMESPACE)", "shop")
+    for volume in pod["volumes"]:
+        for key, file in documented[volume["secret"]["secretName"]].items():
+            command = command.replace(f"{mounts[volume['name']]}/{key}", str(secrets / file))
+    return load(command.splitlines(), {})
+
+
+def systemd(secrets):
+    text = (ROOT / "deploy/systemd/plait-secure.toml").read_text()
+    (secrets / "plait.toml").write_text(text.replace('"/etc/plait', f'"{secrets}'))
+    return load(["--config", str(secrets / "plait.toml")], {})
+
+
+SETUPS = pytest.mark.parametrize("setup", [compose, kubernetes, systemd])
+
+
+@SETUPS
+def test_setup_needs_no_insecure_flag(setup, secrets):
+    settings = setup(secrets)
+    plan = plan_startup(settings)
+    assert not settings.insecure
+    assert plan.client_certificate
+    assert plan.peer_certificate
+    assert plan.admin_hash
+
+
+@pytest.mark.verify
+@SETUPS
+def test_cluster_runs_on_loopback_with_the_setups_security_settings(setup, secrets, tmp_path):
+    settings = setup(secrets)
+    security = [field for field in fields() if re.search("tls|secret|password", field.key)]
+    flags = [f"{field.flag}={value}" for field in security if (value := getattr(settings, field.key))]
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    with ExitStack() as stack:
+        brokers = [
+            stack.enter_context(running(tmp_path / str(n), "--peer", peer, "--initial", ",".join(peers), *flags))
+            for n, peer in enumerate(peers)
+        ]
+        first, _, last = (broker.address() for broker in brokers)
+        login = f"plaits://admin:{(secrets / 'admin-password').read_text().strip()}@"
+        with plait.blocking.connect(login + first, tls_ca=secrets / "ca.pem") as client:
+            client.queue("jobs").publish(b"hello")
+        with plait.blocking.connect(login + last, tls_ca=secrets / "ca.pem") as client:
+            assert [each.name for each in client.list()] == ["jobs"]
+        with pytest.raises(plait.AuthenticationFailed):
+            plait.blocking.connect(first, tls_ca=secrets / "ca.pem").list()
+        wait_until(lambda: page(f"http://{brokers[0].address('http')}/readyz")[0] == 200, "readiness")

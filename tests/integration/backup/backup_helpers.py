@@ -1,0 +1,21 @@
+"""What test_backup.py shares with other tests."""
+
+from __future__ import annotations
+
+from itertools import count
+
+from tests.integration.amqp.broker import ROOT
+
+FIXTURE = ROOT / "tests/compat/fixtures/backup-1"
+
+
+def before_call(monkeypatch, owner, name, number, action):
+    """Run `action` before call `number` of an async function."""
+    original, calls = getattr(owner, name), count(1)
+
+    async def wrapper(*arguments, **options):
+        if next(calls) == number:
+            action()
+        return await original(*arguments, **options)
+
+    monkeypatch.setattr(owner, name, wrapper)

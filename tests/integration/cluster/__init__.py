@@ -1,0 +1,1 @@
+"""Replication, failover, routing and changes of membership."""

@@ -1,0 +1,1 @@
+"""Dead-letter queues and exchanges, and redrive."""

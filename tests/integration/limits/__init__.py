@@ -1,0 +1,1 @@
+"""Backpressure, limits, scale and bad input."""

@@ -1,0 +1,1 @@
+"""Work queues: delivery options, leases and administration."""

@@ -1,0 +1,1 @@
+"""The Python SDK, its worker and its pytest plugin."""

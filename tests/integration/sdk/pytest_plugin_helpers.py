@@ -1,0 +1,50 @@
+"""What test_pytest_plugin.py shares with other tests."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from importlib.metadata import entry_points
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+GONE_LIMIT_S = 60
+"""Timeout for the broker to exit after its tests."""
+CRASH = """
+import os, signal
+
+def test_crashes(plait_broker_process, plait_broker):
+    with plait_broker.connect_blocking() as client:
+        client.queue("orders").publish(b"one")
+    with open("pid", "w") as file:
+        file.write(str(plait_broker_process.process.pid))
+    {end}
+"""
+
+
+def run_pytest(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    installed = any(entry.value == "plait.pytest_plugin" for entry in entry_points(group="pytest11"))
+    plugin = [] if installed else ["-p", "plait.pytest_plugin"]
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *plugin, str(folder)],
+        cwd=folder,
+        env={**environment(), **variables},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+
+
+def environment() -> dict[str, str]:
+    return {**os.environ, "PYTHONPATH": str(ROOT)}
+
+
+def wait_until_gone(pid: int) -> None:
+    """Wait for an orphaned process to exit."""
+    deadline_s = time.monotonic() + GONE_LIMIT_S
+    command = ["ps", "-o", "stat=", "-p", str(pid)]
+    while subprocess.run(command, capture_output=True).stdout.strip()[:1] not in (b"", b"Z"):  # Z: not yet reaped
+        assert time.monotonic() < deadline_s, f"the broker {pid} is still there"
+        time.sleep(0.02)

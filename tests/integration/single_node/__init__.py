@@ -1,0 +1,1 @@
+"""One node, through the broker facade."""

@@ -1,0 +1,1 @@
+"""Topics: subscriptions, compaction and transactions."""
