@@ -24,7 +24,7 @@ from typing import Any
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand, Waiter, combine_results, ignore_result
 from node.dispatch.consumer import Grant
-from node.records.entries import LEASE_POSITIONS, Command
+from node.records.entries import LEASE_POSITIONS
 from node.state.commands import leases as lease_commands
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.commands.table import declaration_of
@@ -144,7 +144,7 @@ class SoftLeases:
 
     def split_ack(self, command: list[Any], waiter: Waiter) -> Iterable[QueuedCommand]:
         """Split an ACK into ACK_SOFT for soft leases and ACK for the rest. Other commands pass through."""
-        if command[0] != Command.ACK or not self._held:
+        if command[0] != lease_commands.ack.number or not self._held:
             return ((command, waiter),)
         kind, subscription, items = command
         soft_items: list[LeaseItem] = []
@@ -163,18 +163,18 @@ class SoftLeases:
         last = self._due(log_time_ms)
         for at, (command, waiter) in enumerate(commands):
             if declaration_of(command).settles:
-                if self._held and command[0] != Command.ACK_SOFT:
+                if self._held and command[0] != lease_commands.ack_soft.number:
                     last = max(last, *(item[0] for item in command[2] if item[0] in self._held), 0)
                 continue
             last = self._last_id
-            if command[0] != Command.LEASE:
+            if command[0] != lease_commands.lease.number:
                 self._others += 1
                 commands[at] = command, partial(self._on_applied, waiter)
         leases = sorted(lease_id for lease_id in self._held if lease_id <= last) if self._held else None
         if not leases:
             return commands
-        acks = [each for each in commands if each[0][0] == Command.ACK_SOFT]
-        others = [each for each in commands if each[0][0] != Command.ACK_SOFT]
+        acks = [each for each in commands if each[0][0] == lease_commands.ack_soft.number]
+        others = [each for each in commands if each[0][0] != lease_commands.ack_soft.number]
         return [*acks, *chain.from_iterable(map(self._make_durable, leases)), *others]
 
     def _due(self, log_time_ms: int) -> int:

@@ -47,7 +47,6 @@ from node.partition.retention.compaction import LogCleaner
 from node.partition.retention.queue_retention import QueueRetention
 from node.partition.retention.topic_retention import Retention
 from node.partition.settings_barrier import configure_commands
-from node.records.entries import Command
 from node.state.commands import dead_letters
 from node.state.commands import leases as lease_commands
 from node.state.commands.table import declaration_of
@@ -264,11 +263,11 @@ class PartitionLeader:
         except PlaitError as error:
             message.promise.reject(error)
             return
-        if message.command[0] == Command.CLAIM:
+        if message.command[0] == lease_commands.claim_idle.number:
             self._claim(message)
         else:
             waiter: Waiter = message.promise.complete
-            if message.command[0] in (Command.ACK, Command.REJECT):
+            if message.command[0] in (lease_commands.ack.number, lease_commands.reject.number):
                 waiter = self._dispatcher.anticipate_ack(message.command[1], message.command[2], waiter)
             for command, on_result in self._dispatcher.soft.split_ack(message.command, waiter):
                 self.proposals.add(command, on_result)

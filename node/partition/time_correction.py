@@ -16,8 +16,9 @@ from node.clock.cluster_clock import STEP_MS
 from node.partition.context import PartitionContext
 from node.partition.log_clock import LogClock
 from node.partition.publish import PublishHandler
-from node.records.entries import KIND_COMMANDS, Command, encode_commands
+from node.records.entries import KIND_COMMANDS, encode_commands
 from node.state.commands import time_shift
+from node.state.commands.table import declaration_of
 from node.state.machine import PartitionState
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
@@ -63,7 +64,9 @@ def _propose(replica: LeadingReplica, context: PartitionContext, log_time_ms: in
         index = replica.group.propose(
             [Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload)], publishes.term
         )
-        _logger.debug("log time is corrected", partition=replica.name, command=Command(command[0]).name)
+        _logger.debug(
+            "log time is corrected", partition=replica.name, command=declaration_of(command).handler.__name__
+        )
         replica.role_changed(RoleChange(publishes.term, Role.LEADER, ready=False))
         return index
     return 0

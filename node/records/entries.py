@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import IntEnum
 from struct import Struct
 from typing import Any
 
@@ -52,80 +51,6 @@ LEASE_POSITIONS = 65_536
 _ENVELOPE = Struct(">BBqQQ")
 ENVELOPE_BYTES = _ENVELOPE.size
 _LENGTH = Struct(">I")
-
-
-class Command(IntEnum):
-    """The numbers of the partition commands, which node/state/commands/ declares. Never reuse one."""
-
-    LEASE = 1
-    ACK = 2
-    RETURN = 3
-    EXTEND = 4
-    CONSUMER_GONE = 5
-    DUE = 6
-    SUBSCRIBE = 7
-    TRIM = 8
-    DROP = 9
-    NODE_RESTARTED = 10
-    DEAD_LETTER = 11
-    DEAD_LETTERED = 12
-    CONFIGURE = 13
-    REJECT = 14
-    EVICT = 15
-    PURGE = 20
-    CLAIM = 21
-    REDRIVE = 22
-    REDRIVE_STEP = 23
-    REDRIVEN = 24
-    REDRIVE_STOP = 25
-    REDRIVE_BACK = 26
-    SET_DEAD_LETTER_TARGET = 30
-    ATTACH = 31
-    UNUSED = 32
-    TOUCH = 33
-    CREATE_SUBSCRIPTION = 35
-    DELETE_SUBSCRIPTION = 36
-    SEEK = 37
-    FILTER = 38
-    TOPIC_DEAD_LETTERED = 39
-    BEGIN_TRANSACTION = 45
-    ACK_IN_TRANSACTION = 46
-    END_TRANSACTION = 47
-    COMPACT = 55
-    COMPACTED = 56
-    MAKE_DURABLE = 60
-    ACK_SOFT = 61
-    DUE_STEP = 65
-    CONSUMER_GONE_STEP = 66
-    NODE_RESTARTED_STEP = 67
-    RELEASE = 68
-    DROP_DEAD_LETTER_CYCLE = 70
-    TRIM_DEAD_LETTERS = 71
-    REDRIVE_PASSED = 72
-    SETTINGS_BARRIER = 73
-    DROP_UNDECODABLE = 90
-    REDELIVER = 100
-    REDELIVERED = 101
-    CONFIGURE_SUBSCRIPTION = 102
-    EXPIRE_IF_EMPTY = 120
-    ROUTE_DEAD_LETTERS = 130
-    DEAD_LETTERS_ROUTED = 131
-    ACK_DELIVERED = 190
-    STREAM_DELETE = 215
-    STREAM_TRIM = 216
-    STREAM_SET_ID = 217
-    STREAM_GROUP = 225
-    STREAM_DELETE_REFERENCES = 240
-    STREAM_TRIM_REFERENCES = 241
-    STREAM_CONFIGURE = 242
-    IMPORT_BEGIN = 260
-    IMPORT_CHUNK = 261
-    IMPORT_FINISH = 262
-    COUNT_DISCARDS = 270
-    SET_VISIBILITY = 271
-    FORGET_DEDUP_IDS = 272
-    REWIND_TIME = 273
-    UNDO_REWIND = 274
 
 
 @dataclass(slots=True)

@@ -11,7 +11,6 @@ from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.partition.consuming.pull_receive import CancelReceive, LeaseTimes, Receive, ReceiveResult
 from node.partition.mailbox import Submit
-from node.records.entries import Command
 from node.rpc.base import (
     LocalReplicas,
     MailboxRpc,
@@ -20,16 +19,17 @@ from node.rpc.base import (
 )
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT
 from node.rpc.partition import SettleLeasesRpc
+from node.state.commands import leases
 from node.structures.ranges import normalize, subtract
 from plait.wire.batch import RecordRun
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise
 
 _EVENTS = {
-    Command.ACK: (ACKED,),
-    Command.RETURN: (REQUEUED,),
-    Command.RELEASE: (REQUEUED,),
-    Command.REJECT: (REJECTED, DISCARDED + REJECTED),
+    leases.ack.number: (ACKED,),
+    leases.return_.number: (REQUEUED,),
+    leases.release.number: (REQUEUED,),
+    leases.reject.number: (REJECTED, DISCARDED + REJECTED),
 }
 """The history events that each settle command leaves."""
 

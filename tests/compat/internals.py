@@ -14,11 +14,12 @@ from cluster.transactions import commands as transaction_commands
 from cluster.transactions.table import Decision, Outcome
 from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import Pending, Rules
-from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
+from node.state.commands.declaration import DECLARATIONS
 from plait.wire.native.frames import FrameReader
 from plait.wire.native.parser import REQUESTS
 from replication.peers import codec, protocol
+from tests.partition_commands import Command
 
 FEATURES = features.FEATURES
 
@@ -34,12 +35,13 @@ def field_orders() -> dict[str, list[str]]:
         "client request": {tag: layout.kind for tag, layout in REQUESTS.items()},
         "row": {"node": Node, "record attributes": RecordAttributes, "delivery rules": Rules, "outcome": Outcome},
     }
-    found = {"partition command tags": _names_by_tag({each.value: each.name for each in Command})}
+    declared = [each for each in Command if each in DECLARATIONS]
+    found = {"partition command tags": _names_by_tag({each.value: each.name for each in declared})}
     for name, table in tables.items():
         found |= {f"{name} {tag}": list(inspect.signature(cls).parameters) for tag, cls in table.items()}
         if name != "row":
             found[f"{name} tags"] = _names_by_tag({tag: cls.__name__ for tag, cls in table.items()})
-    return found | {f"partition command {each.value}": [] for each in Command}
+    return found | {f"partition command {each.value}": [] for each in declared}
 
 
 def _names_by_tag(names: dict[int, str]) -> list[str]:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 from functools import partial
+from inspect import signature
 
 import cbor2
 
 from cluster.consumer_groups.commands import decode_group_command, encode_group_command
 from cluster.model.commands import decode_command, encode_command, feature_of
 from cluster.transactions.commands import decode_transaction_command, encode_transaction_command
-from node.records.entries import Command
 from node.rpc.registry import RPC_TYPES
 from node.state.commands.table import declaration_of
 from plait.wire.errors import BadRequest
@@ -76,8 +76,12 @@ def catalogue_command(sample: bytes) -> dict:
 
 def partition_command(sample: bytes) -> dict:
     """A partition command is a plain list, so its sample is only its number."""
-    number = cbor2.loads(sample)
-    return {"bytes": sample, "name": Command(number).name, "since": declaration_of([number]).since}
+    declared = declaration_of([cbor2.loads(sample)])
+    return {
+        "bytes": sample,
+        "arguments": list(signature(declared.handler).parameters)[3:],
+        "since": declared.since,
+    }
 
 
 FAMILIES = {

@@ -7,7 +7,6 @@ from typing import Any
 from node.delivery.discard_counts import DEAD_LETTER_CYCLE, DEAD_LETTER_UNROUTABLE, DEAD_LETTER_UNSET
 from node.delivery.history import DISCARDED
 from node.delivery.record_state import DELIVERIES
-from node.records.entries import Command
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.dead_letter_outbox import VIA_EXCHANGE
@@ -18,7 +17,7 @@ DISCARD_RUNS_MAX = 100
 """Maximum offset ranges of pending dead letters discarded per command once the dead-letter queue is unset."""
 
 
-@command(Command.SET_DEAD_LETTER_TARGET, since=5)
+@command(30, since=5)
 def set_target(
     state: State, _: int, log_time_ms: int, queue: str, version: int = 0, requeue: bool = False, /
 ) -> None:
@@ -39,7 +38,7 @@ def set_target(
             shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
-@command(Command.DEAD_LETTERED)
+@command(12)
 def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Confirm that the head of the outbox reached the dead-letter queue."""
     if state.outbox.complete(first, last):
@@ -47,7 +46,7 @@ def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, fir
         state.shared[subscription].finish_dead_letters(first, last, queue=queue)
 
 
-@command(Command.DROP_DEAD_LETTER_CYCLE, since=5)
+@command(70, since=5)
 def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
     reason = DISCARDED + state.outbox.head().reason if state.outbox.has_head else 0
@@ -56,7 +55,7 @@ def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first:
         shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, reason)
 
 
-@command(Command.ROUTE_DEAD_LETTERS, since=6, cost=ENTRY_RANGES_MAX)
+@command(130, since=6, cost=ENTRY_RANGES_MAX)
 def route(
     state: State, _: int, log_time_ms: int, settings: list[Any], choices: list[list[Any]], deleted: list[int], /
 ) -> None:
@@ -81,7 +80,7 @@ def route(
         outbox.routed.sequences.pop(target, None)
 
 
-@command(Command.DEAD_LETTERS_ROUTED, since=6)
+@command(131, since=6)
 def routed(
     state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None, /
 ) -> int:

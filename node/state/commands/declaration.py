@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, cast
+from typing import Any, Concatenate, ParamSpec, Protocol, cast
 
 from cluster.model.features import FIRST_FEATURE
-from node.records.entries import Command
 
 P = ParamSpec("P")
 
@@ -33,8 +32,16 @@ class Declaration:
     """The share of ENTRY_RANGES_MAX that it takes, or a function of (`Costs`, *arguments) that estimates that."""
     settles: bool = False
     """Whether its arguments begin (subscription, items), and it can be split by items with the same effect."""
-    step: Command | None = None
-    """For unbounded work: the command that does a part of it, given the budget as a further argument."""
+    step: int | None = None
+    """For unbounded work: the number of the command that does a part, given a budget as a further argument."""
+
+
+class Builder(Protocol[P]):
+    """Builds a command from its handler's arguments."""
+
+    number: int
+
+    def __call__(self, *arguments: P.args, **_: P.kwargs) -> list[Any]: ...
 
 
 DECLARATIONS: dict[int, Declaration] = {}
@@ -42,20 +49,21 @@ DECLARATIONS: dict[int, Declaration] = {}
 
 
 def command(
-    number: Command,
+    number: int,
     *,
     since: int = FIRST_FEATURE,
     cost: int | Callable[..., int] = 1,
     settles: bool = False,
-    step: Command | None = None,
-) -> Callable[[Callable[Concatenate[Any, int, int, P], Any]], Callable[P, list[Any]]]:
-    """Register a handler (see `Declaration`), and replace it with a function that builds its command."""
+    step: int | None = None,
+) -> Callable[[Callable[Concatenate[Any, int, int, P], Any]], Builder[P]]:
+    """Register a handler (see `Declaration`), and replace it with its command's builder. Never reuse a number."""
 
-    def register(handler: Callable[Concatenate[Any, int, int, P], Any]) -> Callable[P, list[Any]]:
-        assert number not in DECLARATIONS, f"{number.name} has two handlers"
+    def register(handler: Callable[Concatenate[Any, int, int, P], Any]) -> Builder[P]:
+        assert number not in DECLARATIONS, f"command number {number} is taken"
         DECLARATIONS[number] = Declaration(handler, since, cost, settles, step)
-        tag = number.value
-        return cast(Callable[P, list[Any]], wraps(handler)(lambda *arguments: [tag, *arguments]))
+        builder = cast(Builder[P], wraps(handler)(lambda *arguments: [number, *arguments]))
+        builder.number = number
+        return builder
 
     return register
 

@@ -14,7 +14,6 @@ from cluster.model.time_shift import TimeShift
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, Rules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
 from node.delivery.subscription import SharedSubscription
-from node.records.entries import Command
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
 from node.state.dead_letter_outbox import Outbox
@@ -74,18 +73,18 @@ def decoder_of(state: Importable) -> SnapshotDecoder:
     return decoder
 
 
-@command(Command.IMPORT_BEGIN, since=6)
+@command(260, since=6)
 def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int, /) -> None:
     """Begin an import. Batches up to `finish` keep their exported offsets."""
     state.imported = ImportProgress(export_id, snapshot_bytes, is_active=True)
 
 
-@command(Command.IMPORT_CHUNK, since=6)
+@command(261, since=6)
 def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> None:
     state.imported.chunks.append(chunk)
 
 
-@command(Command.IMPORT_FINISH, since=6)
+@command(262, since=6)
 def finish(state: Importable, _: int, log_time_ms: int) -> None:
     """Replace the state with the imported one, except for what follows this cluster's catalogue."""
     imported = run_steps(decoder_of(state).steps())

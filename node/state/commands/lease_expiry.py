@@ -10,19 +10,18 @@ from typing import Any
 from node.delivery.lease_owners import connection_of
 from node.delivery.record_state import Loss
 from node.delivery.subscription import SharedSubscription
-from node.records.entries import Command
 from node.state.commands.declaration import budget_cost, command
 from node.state.commands.interface import State
 
 
-@command(Command.DUE, step=Command.DUE_STEP)
+@command(6, step=65)
 def due(state: State, _: int, log_time_ms: int) -> None:
     """Process lease timeouts, ended delays and expired TTLs."""
     for shared in state.shared.values():
         shared.due(log_time_ms)
 
 
-@command(Command.DUE_STEP, since=5, cost=budget_cost)
+@command(65, since=5, cost=budget_cost)
 def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
@@ -30,7 +29,7 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     return runs <= 0
 
 
-@command(Command.CONSUMER_GONE, step=Command.CONSUMER_GONE_STEP)
+@command(5, step=66)
 def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> None:
     """Requeue the consumer's records in every subscription."""
     state.usage.detach(log_time_ms, consumer)
@@ -38,7 +37,7 @@ def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> N
         shared.consumer_gone(log_time_ms, consumer)
 
 
-@command(Command.CONSUMER_GONE_STEP, since=5, cost=budget_cost)
+@command(66, since=5, cost=budget_cost)
 def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     state.usage.detach(log_time_ms, consumer)
@@ -47,7 +46,7 @@ def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /,
     return runs <= 0
 
 
-@command(Command.NODE_RESTARTED, step=Command.NODE_RESTARTED_STEP)
+@command(10, step=67)
 def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int, /) -> None:
     """Requeue the records that were leased through the node's earlier incarnations."""
     for shared in state.shared.values():
@@ -58,7 +57,7 @@ def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnatio
         state.usage.detach(log_time_ms, consumer)
 
 
-@command(Command.NODE_RESTARTED_STEP, since=5, cost=budget_cost)
+@command(67, since=5, cost=budget_cost)
 def node_restarted_step(
     state: State, _: int, log_time_ms: int, node: int, incarnation: int, /, *step: Any
 ) -> bool:

@@ -9,7 +9,6 @@ from node.delivery.discard_counts import UNDECODABLE
 from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Settled
-from node.records.entries import Command
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
 from node.state.commands.interface import Ranges, State
 
@@ -18,7 +17,7 @@ def _lease_cost(costs: Costs, subscription: str, consumer: str, lease_ms: int, r
     return sum([costs(subscription, first, last) for first, last in ranges])
 
 
-@command(Command.LEASE, cost=_lease_cost)
+@command(1, cost=_lease_cost)
 def lease(
     state: State,
     lease_id: int,
@@ -45,7 +44,7 @@ def lease(
     return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
 
 
-@command(Command.CLAIM, since=5, cost=ENTRY_RANGES_MAX)
+@command(21, since=5, cost=ENTRY_RANGES_MAX)
 def claim_idle(
     state: State,
     lease_id: int,
@@ -68,7 +67,7 @@ def claim_idle(
     )
 
 
-@command(Command.MAKE_DURABLE, since=5, cost=_lease_cost)
+@command(60, since=5, cost=_lease_cost)
 def make_durable(
     state: State,
     _: int,
@@ -85,13 +84,13 @@ def make_durable(
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
-@command(Command.ACK, settles=True)
+@command(2, settles=True)
 def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     shared = state.shared.get(subscription)
     return shared.ack(log_time_ms, items) if shared else _all_lost(items)
 
 
-@command(Command.ACK_DELIVERED, since=6, settles=True)
+@command(190, since=6, settles=True)
 def ack_delivered(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
 ) -> Settled:
@@ -110,13 +109,13 @@ def ack_delivered(
     return Settled(count, [])
 
 
-@command(Command.ACK_SOFT, since=5, settles=True)
+@command(61, since=5, settles=True)
 def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     """Acknowledge records that were delivered under soft leases."""
     return state.shared[subscription].ack_soft(log_time_ms, items)
 
 
-@command(Command.RETURN, settles=True)
+@command(3, settles=True)
 def return_(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], delay_ms: int, /
 ) -> Settled:
@@ -125,14 +124,14 @@ def return_(
     return shared.return_(log_time_ms, items, delay_ms) if shared else _all_lost(items)
 
 
-@command(Command.RELEASE, since=6, settles=True)
+@command(68, since=6, settles=True)
 def release(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     """Requeue leased records without counting the delivery."""
     shared = state.shared.get(subscription)
     return shared.return_(log_time_ms, items, count_delivery=False) if shared else _all_lost(items)
 
 
-@command(Command.EXTEND, settles=True)
+@command(4, settles=True)
 def extend(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], lease_ms: int, /
 ) -> Settled:
@@ -140,7 +139,7 @@ def extend(
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 
 
-@command(Command.SET_VISIBILITY, since=7, settles=True)
+@command(271, since=7, settles=True)
 def set_visibility(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /
 ) -> Settled:
@@ -149,7 +148,7 @@ def set_visibility(
     return visibility.set_visibility(shared, log_time_ms, items, hidden_ms) if shared else _all_lost(items)
 
 
-@command(Command.REJECT, since=4, settles=True)
+@command(14, since=4, settles=True)
 def reject(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], error: str = "", /
 ) -> Settled:
@@ -162,7 +161,7 @@ def reject(
     return settled
 
 
-@command(Command.DROP_UNDECODABLE, since=6)
+@command(90, since=6)
 def drop_undecodable(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
 ) -> None:

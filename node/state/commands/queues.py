@@ -7,7 +7,6 @@ from typing import Any
 from node.delivery import overflow, purge
 from node.delivery.discard_counts import OVERFLOW, PURGED
 from node.delivery.record_state import Rules
-from node.records.entries import Command
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
 from node.state.commands.interface import Ranges, State
 from node.state.forward_dedup import NODE_BITS
@@ -18,20 +17,20 @@ QueueLimits = tuple[int | None, int | None]
 """A queue's (maximum records, maximum bytes). None means unlimited."""
 
 
-@command(Command.CONFIGURE)
+@command(13)
 def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: list[Any], /) -> None:
     """Set a queue's dead-letter rules."""
     if subscription in state.shared:
         state.shared[subscription].rules = Rules(*rules)
 
 
-@command(Command.SETTINGS_BARRIER, since=5)
+@command(73, since=5)
 def settings_barrier(state: State, _: int, log_time_ms: int, version: int, /) -> None:
     """Require leaders of this partition to have the settings of at least catalogue `version` before serving."""
     state.barrier_version = max(state.barrier_version, version)
 
 
-@command(Command.COUNT_DISCARDS, since=7)
+@command(270, since=7)
 def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, total: int, /) -> None:
     """Count the messages that a run of a node has dropped because the queue was full."""
     node, known = incarnation >> NODE_BITS, state.discards.node_totals
@@ -41,7 +40,7 @@ def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, tot
         state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += total - (counted if incarnation == newest else 0)
 
 
-@command(Command.PURGE, since=5, cost=ENTRY_RANGES_MAX)
+@command(20, since=5, cost=ENTRY_RANGES_MAX)
 def purge_step(
     state: State,
     _: int,
@@ -68,7 +67,7 @@ def purge_step(
     return dropped, until, until >= before and not shared.garbage
 
 
-@command(Command.FORGET_DEDUP_IDS, since=7)
+@command(272, since=7)
 def forget_dedup_ids(state: State, _: int, log_time_ms: int) -> None:
     state.dedup.clear()
 
@@ -77,7 +76,7 @@ def _oldest_cost(costs: Costs, subscription: str, records: int, *_: Any) -> int:
     return min(int(records), ENTRY_RANGES_MAX)  # each record may be a separate range
 
 
-@command(Command.DROP, cost=_oldest_cost)
+@command(9, cost=_oldest_cost)
 def drop(
     state: State,
     _: int,
@@ -99,7 +98,7 @@ def drop(
     )
 
 
-@command(Command.DEAD_LETTER, cost=_oldest_cost)
+@command(11, cost=_oldest_cost)
 def dead_letter(
     state: State,
     _: int,
@@ -120,7 +119,7 @@ def _evict_cost(costs: Costs, subscription: str, ranges: Ranges, dead_letters: b
     return sum(costs(subscription, first, last) for first, last in ranges)
 
 
-@command(Command.EVICT, since=7, cost=_evict_cost)
+@command(15, since=7, cost=_evict_cost)
 def evict(
     state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, dead_letters: bool, /
 ) -> None:

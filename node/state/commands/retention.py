@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from node.records.entries import Command
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.compaction import unpack_ranges
 
 
-@command(Command.TRIM, cost=ENTRY_RANGES_MAX)
+@command(8, cost=ENTRY_RANGES_MAX)
 def trim(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
     """Remove the records below the offset, for retention."""
     state.trim(offset)
 
 
-@command(Command.TRIM_DEAD_LETTERS, since=5, cost=ENTRY_RANGES_MAX)
+@command(71, since=5, cost=ENTRY_RANGES_MAX)
 def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost: int, /) -> None:
     """Drop the pending dead letters below `lost`, which were blocking retention, then trim to `offset`."""
     for subscribed in state.topic_subscriptions.values():
@@ -22,7 +21,7 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
     state.trim(offset)
 
 
-@command(Command.COMPACT, since=5)
+@command(55, since=5)
 def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False, /) -> None:
     """Record the packed ranges that compaction removed. `lift_limit` (level 7) ends the limit on gaps."""
     state.compaction.is_unlimited |= lift_limit
@@ -32,7 +31,7 @@ def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: b
     state.transactions.aborted.remove(removed)  # readers can no longer reach these records
 
 
-@command(Command.COMPACTED, since=5)
+@command(56, since=5)
 def compacted(state: State, _: int, log_time_ms: int, until: int, tombstones: int, before_ms: int, /) -> None:
     """Finish a compaction pass that left unique keys and `tombstones` tombstones below `until`.
 

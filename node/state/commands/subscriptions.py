@@ -7,14 +7,13 @@ from typing import Any
 from node.delivery.discard_counts import DEAD_LETTER_UNSET, SEEK, skipped_by_seek
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
-from node.records.entries import Command
 from node.state.commands.dead_letters import DISCARD_RUNS_MAX
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 
 
-@command(Command.SUBSCRIBE)
+@command(7)
 def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int, /) -> None:
     """Create a shared subscription without a catalogue id."""
     if subscription not in state.shared:
@@ -22,7 +21,7 @@ def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset:
         state.transactions.reset_subscription(subscription)
 
 
-@command(Command.CREATE_SUBSCRIPTION, since=5)
+@command(35, since=5)
 def create(
     state: State,
     _: int,
@@ -49,7 +48,7 @@ def create(
     return True
 
 
-@command(Command.CONFIGURE_SUBSCRIPTION, since=6)
+@command(102, since=6)
 def configure(
     state: State,
     _: int,
@@ -78,7 +77,7 @@ def configure(
         shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
-@command(Command.DELETE_SUBSCRIPTION, since=5)
+@command(36, since=5)
 def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, /) -> bool:
     """Delete a subscription, unless a newer one has its name."""
     subscription = state.topic_subscriptions.get(name)
@@ -90,7 +89,7 @@ def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: i
     return True
 
 
-@command(Command.SEEK, since=5)
+@command(37, since=5)
 def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int, /) -> int | None:
     """Restart a subscription at an offset."""
     subscription = _find(state, name, subscription_id)
@@ -104,7 +103,7 @@ def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int
     return at
 
 
-@command(Command.FILTER, since=5, cost=ENTRY_RANGES_MAX)
+@command(38, since=5, cost=ENTRY_RANGES_MAX)
 def apply_filter(
     state: State,
     _: int,
@@ -127,7 +126,7 @@ def apply_filter(
     return True
 
 
-@command(Command.TOPIC_DEAD_LETTERED, since=5)
+@command(39, since=5)
 def dead_lettered(
     state: State,
     _: int,

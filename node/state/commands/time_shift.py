@@ -13,7 +13,6 @@ from cluster.model.time_shift import TimeShift
 from node.delivery.history import History
 from node.delivery.record_state import NEVER_MS
 from node.delivery.subscription import SharedSubscription
-from node.records.entries import Command
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
 from node.state.redis.stream import StreamMarks
@@ -31,7 +30,7 @@ class Shiftable(State, Protocol):
     stream_marks: StreamMarks
 
 
-@command(Command.REWIND_TIME, since=7)
+@command(273, since=7)
 def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
     """Move the log time back, with the times that were stored since."""
     if not state.is_queue and state.next_offset:  # implicit stream IDs follow the log time, and must keep rising
@@ -40,7 +39,7 @@ def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
     _shift(state, state.rewound)
 
 
-@command(Command.UNDO_REWIND, since=7)
+@command(274, since=7)
 def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
     """Move the log time and the stored times forward by the size of the last rewind."""
     if state.rewound is not None:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from node.delivery.subscription import Settled
-from node.records.entries import Command
 from node.state.commands.declaration import Costs, budget_cost, command
 from node.state.commands.interface import State
 from node.state.transactions import UNLIMITED_BUDGET
 from plait.wire.errors import PlaitError
 
 
-@command(Command.BEGIN_TRANSACTION, since=5)
+@command(45, since=5)
 def begin(
     state: State,
     _: int,
@@ -31,7 +30,7 @@ def _ack_cost(costs: Costs, producer_id: int, epoch: int, subscription: str, ite
     return sum(costs(subscription, first, last) for _, first, last in items)
 
 
-@command(Command.ACK_IN_TRANSACTION, since=5, cost=_ack_cost)
+@command(46, since=5, cost=_ack_cost)
 def ack(
     state: State,
     _: int,
@@ -46,7 +45,7 @@ def ack(
     return state.transactions.ack(producer_id, epoch, subscription, items)
 
 
-@command(Command.END_TRANSACTION, since=5, cost=budget_cost, step=Command.END_TRANSACTION)
+@command(47, since=5, cost=budget_cost, step=47)
 def end(
     state: State,
     _: int,

@@ -14,7 +14,6 @@ from node.partition.actor import Partition
 from node.partition.consuming.queue_lifecycle import RECONNECT_GRACE_MS
 from node.raft_groups.preferred_leader import LeaderBalancer
 from node.raft_groups.registry import GroupRegistry
-from node.records.entries import Command
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.machine import PartitionState
 from plait.wire.errors import NotLeader
@@ -23,6 +22,7 @@ from replication.runtime.promise import Promise
 from tests.integration.clusters import until
 from tests.integration.nodes import batch_of
 from tests.integration.simulated_cluster import HOSTS, World, simulate
+from tests.partition_commands import Command
 
 WHILE_S = 5
 """Enough simulated time for a leader to finish its pending work."""

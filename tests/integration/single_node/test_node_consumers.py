@@ -13,13 +13,14 @@ import trio.testing
 from node.broker import Broker, ConsumerOptions, PartitionInfo
 from node.dispatch.consumer import LeasedRun
 from node.partition.actor import Partition
-from node.records.entries import KIND_COMMANDS, Command, decode_commands
+from node.records.entries import KIND_COMMANDS, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, SettingInvalid
 from replication.group.driver import Group
 from replication.machine.interface import Proposal
 from replication.runtime.environment import Clock
 from tests.integration.nodes import Inbox, batch_of, consume, crashing_node, running_node
+from tests.partition_commands import Command
 
 
 def partition_of(node: object, name: str, number: int = 0) -> Partition:

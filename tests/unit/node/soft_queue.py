@@ -23,7 +23,7 @@ from node.partition.context import PartitionContext
 from node.partition.mailbox import Alarm, Attach, ConsumersGone, Detach, Submit
 from node.partition.publish import Publish
 from node.raft_groups.leader_hints import LeaderHints
-from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header
 from plait.wire.errors import NotLeader
@@ -34,6 +34,7 @@ from replication.runtime.actor import Host
 from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise, rejected
 from replication.storage.log import GroupLog
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import MemoryLog
 from tests.unit.node.partition.settings_barrier_helpers import SlowGroup
 

@@ -12,7 +12,6 @@ from enum import IntEnum
 from itertools import islice
 from typing import Any
 
-from node.records.entries import Command
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.redis.pending_entries import PendingEntry
@@ -102,7 +101,7 @@ class _Call:
         self.state.stream_groups.version += 1
 
 
-@command(Command.STREAM_GROUP, since=6, cost=ENTRY_RANGES_MAX // 10)
+@command(225, since=6, cost=ENTRY_RANGES_MAX // 10)
 def apply(
     state: State,
     _: int,

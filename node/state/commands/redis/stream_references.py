@@ -11,7 +11,6 @@ from enum import IntEnum
 from itertools import filterfalse, groupby, islice
 from typing import Any, NamedTuple
 
-from node.records.entries import Command
 from node.records.redis.stream_ids import Trim
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
@@ -53,7 +52,7 @@ class TrimStep(NamedTuple):
     following: TrimPosition | None
 
 
-@command(Command.STREAM_DELETE_REFERENCES, since=6)
+@command(240, since=6)
 def delete(
     state: State, _: int, now_ms: int, request: Sequence[int], ref: int, group: bytes | None, entries: list[Any], /
 ) -> list[int] | None:
@@ -111,7 +110,7 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
     return TrimStep(ranges, pending, following)
 
 
-@command(Command.STREAM_TRIM_REFERENCES, since=6)
+@command(241, since=6)
 def trim(
     state: State, _: int, now_ms: int, fields: list[Any], position: Sequence[int], end: int, read_id: int, /
 ) -> tuple[int, TrimPosition | None]:

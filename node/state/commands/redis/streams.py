@@ -4,25 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.records.entries import Command
 from node.records.redis.stream_ids import Trim
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
 
 
-@command(Command.STREAM_DELETE, since=6)
+@command(215, since=6)
 def delete(state: State, _: int, log_time_ms: int, entries: list[list[int]], /) -> int:
     """Delete entries, given as [offset, ID], and return how many still existed."""
     return sum(state.stream.delete(entries))
 
 
-@command(Command.STREAM_TRIM, since=6)
+@command(216, since=6)
 def trim(state: State, _: int, log_time_ms: int, fields: list[Any], before: int | None, /) -> int:
     """Apply a `Trim` and return the number of removed entries. `before` is the offset of its minimum ID."""
     return state.stream.trim(Trim(*fields), before)
 
 
-@command(Command.STREAM_SET_ID, since=6)
+@command(217, since=6)
 def set_id(
     state: State,
     _: int,
@@ -37,6 +36,6 @@ def set_id(
     state.stream.set_id(next_offset, last_id, added, max_deleted_id)
 
 
-@command(Command.STREAM_CONFIGURE, since=6)
+@command(242, since=6)
 def configure(state: State, _: int, now_ms: int, duration_s: int | None, max_size: int | None, /) -> None:
     state.stream.idempotence.configure(duration_s, max_size)

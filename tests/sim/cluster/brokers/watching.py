@@ -33,7 +33,7 @@ from node.partition.actor import Partition
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.registry import GroupRegistry, Machine
 from node.records.cache import RecordCache
-from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands, read_envelope
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, decode_commands, read_envelope
 from node.records.rewrite import shrink_entry
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.compaction import unpack_ranges
@@ -50,6 +50,7 @@ from tests.history.delivery_options import NAME
 from tests.history.dispatch_clients import SERVED
 from tests.history.ledger import Book
 from tests.history.transaction_ledger import TransactionLedger
+from tests.partition_commands import Command
 from tests.sim.cluster.brokers.dispatch_checker import Attached
 from tests.sim.cluster.checkers import Broken, GroupChecker
 from tests.sim.cluster.plan import Shape

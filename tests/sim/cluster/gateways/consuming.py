@@ -16,12 +16,12 @@ from node.broker.consume.consumers import ConsumerOptions
 from node.broker.consume.receiver import ReceiveOptions
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.dispatch.consumer import NOTHING_DELIVERED, LeasedRun
-from node.records.entries import Command
 from plait.wire.batch.builder import Headers
 from plait.wire.batch.records import iterate_run
 from plait.wire.errors import PlaitError
 from plait.wire.headers.delivery import DEDUP, GROUP, PRIORITY, PRIORITY_MAX
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
+from tests.partition_commands import Command
 from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, Client, Workload, outcome, until
 
 if TYPE_CHECKING:

@@ -13,12 +13,13 @@ from cluster.transactions.serials import serial_of
 from cluster.transactions.table import EPOCH_MAX, IDLE, ONGOING, ProducerEpoch, Transaction, TransactionTable
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
-from node.records.entries import KIND_BATCH, Command, encode_batch
+from node.records.entries import KIND_BATCH, encode_batch
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, assigned, read_header
 from plait.wire.batch.header import transactional
 from plait.wire.errors import BadRequest, OutcomeUnknown, PlaitError, ProducerFenced, TransactionAborted
 from replication.machine.interface import Entry, run_steps
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 
 NAME, TOPIC_ID, PARTITION, OFFSETS = "billing", 1, 5, 6

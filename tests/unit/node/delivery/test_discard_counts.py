@@ -8,10 +8,11 @@ import cbor2
 import pytest
 
 from cluster.model.features import LEVEL_5
-from node.records.entries import KIND_COMMANDS, Command, encode_commands
+from node.records.entries import KIND_COMMANDS, encode_commands
 from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from replication.machine.interface import Entry
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry
 from tests.unit.node.state.subscriptions_helpers import PLAIN, STRICT, Topic
 

@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 
 from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import LEASED
-from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.redrive import RedriveSpec
 from node.structures.ranges import Range
 from plait.wire.batch import BatchBuilder
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry, entry_with
 
 QUEUE = QUEUE_SUBSCRIPTION

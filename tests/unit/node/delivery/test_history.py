@@ -13,8 +13,8 @@ from node.delivery.history import HISTORY_MS
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED
 from node.delivery.redrive_locks import lock_for_redrive, unlock_from_redrive
 from node.partition.browse.trace import trace_record
-from node.records.entries import Command
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.delivery.attributes_model import DONE
 from tests.unit.node.delivery.attributes_model_helpers import HISTORIES, History
 from tests.unit.node.memory_log import batch_entry, command_entry

@@ -7,9 +7,9 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.headers.delivery import Delivery
+from tests.partition_commands import Command
 from tests.unit.node.soft_queue import LEASES_MS, Queue
 
 

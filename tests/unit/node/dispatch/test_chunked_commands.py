@@ -18,13 +18,14 @@ from node.dispatch.command_chunks import (
     enqueue_all,
     pack_entries,
 )
-from node.records.entries import Command, decode_commands, encode_commands
+from node.records.entries import decode_commands, encode_commands
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import normalize
 from node.structures.run_map import BLOCK_BOUNDARIES_MAX
 from plait.wire.errors import NotLeader
 from replication.machine.interface import run_steps
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 PIECES = 1_500

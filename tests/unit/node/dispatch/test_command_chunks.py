@@ -9,9 +9,9 @@ import pytest
 from node.delivery.subscription import Settled
 from node.dispatch import command_chunks
 from node.dispatch.command_chunks import QueuedCommand, Waiter, pack_entries
-from node.records.entries import Command
 from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 

@@ -13,11 +13,12 @@ from node.dispatch import dispatcher as consumers_module
 from node.dispatch.consumer import Consumer, Grant, LeasedRun
 from node.dispatch.dispatcher import Dispatcher
 from node.records.cache import RecordCache
-from node.records.entries import KIND_BATCH, Command
+from node.records.entries import KIND_BATCH
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError, StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
 from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
 

@@ -16,11 +16,11 @@ from node.dispatch import soft_leases as soft_module
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, DispatchOptions
 from node.partition.browse.cursor import StateSpan, by_delivery
 from node.partition.mailbox import Attach
-from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import InUse
 from plait.wire.headers.delivery import Delivery
 from replication.machine.interface import run_steps
+from tests.partition_commands import Command
 from tests.unit.node.dispatch.soft_leases_helpers import (
     HISTORIES,
     add_consumer,

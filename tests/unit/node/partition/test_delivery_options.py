@@ -16,7 +16,6 @@ from cluster.model.topic_settings import QueueSettings
 from node.partition import publish as publishing_module
 from node.partition.mailbox import Submit
 from node.partition.publish import Publish, PublishHandler
-from node.records.entries import Command
 from node.state import dedup
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, read_header
@@ -24,6 +23,7 @@ from plait.wire.batch.header import transactional
 from plait.wire.errors import BadRequest, Overloaded, Unavailable
 from plait.wire.headers.delivery import Delivery
 from replication.machine.interface import Entry
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.partition import delayed_delivery_helpers as deliveries
 from tests.unit.node.partition.settings_barrier_helpers import Queue

@@ -16,10 +16,11 @@ from node.dispatch.consumer import Consumer
 from node.partition import length_limit
 from node.partition.mailbox import Alarm, ConsumersGone, Submit
 from node.partition.publish import BatchKind, Publish
-from node.records.entries import KIND_BATCH, Command, decode_commands, read_attributes
+from node.records.entries import KIND_BATCH, decode_commands, read_attributes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
+from tests.partition_commands import Command
 from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 

@@ -6,10 +6,10 @@ import pytest
 
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.record_state import REJECTED
-from node.records.entries import Command
 from node.state.commands import dead_letters
 from node.state.machine import QUEUE_SUBSCRIPTION
 from replication.machine.interface import Role, RoleChange
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 from tests.unit.node.partition.settings_barrier_helpers import Queue
 

@@ -12,13 +12,13 @@ from trio.testing import MockClock
 
 from cluster.model.features import FEATURES
 from node.raft_groups.leader_cache import LeaderCache
-from node.records.entries import Command
 from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc
 from plait.wire.errors import NotLeader, OutcomeUnknown, PlaitError
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
+from tests.partition_commands import Command
 
 GROUP = 7
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from node.records.entries import Command
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
+from tests.partition_commands import Command
 
 
 @pytest.mark.parametrize(

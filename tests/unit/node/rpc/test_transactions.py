@@ -8,7 +8,6 @@ import pytest
 
 from cluster.transactions.table import Decision, ProducerEpoch
 from node.delivery.subscription import Settled
-from node.records.entries import Command
 from node.rpc.base import Rpc
 from node.rpc.registry import RPC_TYPES
 from node.rpc.transactions import (
@@ -21,6 +20,7 @@ from node.rpc.transactions import (
     TransactionalCommandRpc,
     TransactionMarkerRpc,
 )
+from tests.partition_commands import Command
 
 TAKE = [Command.ACK_IN_TRANSACTION, 7, 1, "", [[5, 0, 9]]]
 ASKED: list[tuple[Rpc[Any], Any, Any]] = [

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.records.entries import LEASE_POSITIONS, Command
+from node.records.entries import LEASE_POSITIONS
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 

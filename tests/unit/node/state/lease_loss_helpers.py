@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from node.delivery.record_state import Loss
-from node.records.entries import Command
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.state.machine_helpers import entry_of
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from node.delivery.record_state import Rules
-from node.records.entries import Command
 from node.state.machine import PartitionState
 from node.structures.ranges import Range
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 PLAIN = list(Rules())

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from node.delivery.attributes import RecordAttributes
-from node.records.entries import Command
+from tests.partition_commands import Command
 from tests.unit.node.state.transactions_helpers import Log
 
 RECORDS = 20

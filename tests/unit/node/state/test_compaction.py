@@ -7,11 +7,11 @@ from hypothesis import strategies as st
 
 from node.delivery.record_state import Rules
 from node.dispatch.lease_selector import LeaseSelector
-from node.records.entries import Command
 from node.state import compaction as compacted_module
 from node.state.compaction import CompactionState, pack_ranges, unpack_ranges
 from node.state.machine import PartitionState
 from node.structures.ranges import normalize
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 RANGES = st.lists(st.tuples(st.integers(0, 80), st.integers(0, 6)).map(lambda one: (one[0], one[0] + one[1])))

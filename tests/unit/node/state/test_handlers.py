@@ -7,10 +7,10 @@ import cbor2
 from node.delivery.attributes import RecordAttributes
 from node.delivery.purge import PURGE_RUNS_MAX, SWEEP_RUNS_MAX
 from node.delivery.subscription import Settled
-from node.records.entries import Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from node.state.redrive import TARGET_DELETED, Redrive
 from plait.wire.errors import InUse
+from tests.partition_commands import Command
 from tests.unit.node.state.handlers_helpers import Log
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from node.delivery.record_state import CRASHED, EXCUSED, SUSPICION_MAX, Blame, Loss
 from node.dispatch.poison_isolation import ISOLATION_MS, Isolation
-from node.records.entries import Command
+from tests.partition_commands import Command
 from tests.unit.node.state.lease_loss_helpers import RECORDS, WHO, Replicas
 
 

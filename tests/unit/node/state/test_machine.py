@@ -10,9 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.model.topic_settings import TopicSettings
-from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_ATTRIBUTES, VERSION_DISCARDS, Command
+from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_ATTRIBUTES, VERSION_DISCARDS
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from replication.machine.interface import Entry
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 from tests.unit.node.state.machine_helpers import entry_of
 

@@ -6,8 +6,8 @@ import pytest
 
 from node.delivery.lease_owners import COUNTED_REQUEST, anonymous_owner
 from node.delivery.record_state import CRASHED, EXCUSED
-from node.records.entries import Command
 from node.state.redrive import TASKS_MAX, RedriveSpec
+from tests.partition_commands import Command
 from tests.unit.node.state.lease_loss_helpers import RECORDS, Replicas
 
 

@@ -8,9 +8,9 @@ import cbor2
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.records.entries import Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from node.state.queue_usage import ATTACHED, HAS_EXCLUSIVE, HAS_OTHERS, QUEUE_EXPIRED, QueueUsage
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 
 LIMIT_MS = 100

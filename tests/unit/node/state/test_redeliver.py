@@ -3,11 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.records.entries import Command
 from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, ORIGINAL_REMOVED
 from plait.wire.errors import Unavailable
+from tests.partition_commands import Command
 from tests.unit.node.state.subscriptions_helpers import PLAIN, STRICT, Topic
 
 OFFSETS = st.integers(0, 9)

@@ -1,8 +1,8 @@
 """The error texts of rejects in replicated state."""
 
-from node.records.entries import Command
 from node.state.dead_letter_outbox import ERRORS_BYTES_MAX, SHORT_ERROR_BYTES, Outbox
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.state.subscriptions_helpers import STRICT, Topic
 
 

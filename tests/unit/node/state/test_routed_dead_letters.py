@@ -6,9 +6,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from node.records.entries import Command
 from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.state.handlers_helpers import Log
 
 RECORDS = 24

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from node.delivery.record_state import Rules
 from node.dispatch.lease_selector import LeaseSelector
 from node.partition.browse.trace import trace_record
-from node.records.entries import Command
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.state.transactions_helpers import UNTIL_MS, Log
 
 RULES = list(Rules())

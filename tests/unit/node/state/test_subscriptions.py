@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from cluster.catalogue import topics
 from cluster.model.topic_settings import TopicSettings
 from node.partition.retention.topic_retention import trim_commands
-from node.records.entries import Command
 from node.state.compaction import pack_ranges
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from node.structures.ranges import normalize
+from tests.partition_commands import Command
 from tests.unit.node.state.subscriptions_helpers import PLAIN, STRICT, Topic
 
 

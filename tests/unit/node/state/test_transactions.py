@@ -9,13 +9,13 @@ import pytest
 from cluster.model.topic_settings import TopicSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.browse.trace import trace_record
-from node.records.entries import Command
 from node.state import transactions
 from node.state.transactions import LEVEL_6_LIMITS
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.batch.header import transactional
 from plait.wire.errors import BadRequest, TransactionAborted
+from tests.partition_commands import Command
 from tests.sampling import sampled
 from tests.unit.node.state.transactions_helpers import UNTIL_MS, Log
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from node.delivery.attributes import RecordAttributes
-from node.records.entries import KIND_BATCH, Command, encode_batch
+from node.records.entries import KIND_BATCH, encode_batch
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, assigned
 from plait.wire.batch.header import transactional
 from replication.machine.interface import Entry
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 
 UNTIL_MS = 1_000_000

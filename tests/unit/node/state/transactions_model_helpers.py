@@ -18,12 +18,12 @@ from cluster.transactions.commands import (
 )
 from cluster.transactions.table import Decision, ProducerEpoch, TransactionTable
 from node.delivery.record_state import HELD
-from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder
 from plait.wire.batch.header import transactional
 from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.machine.interface import run_steps
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry, entry_with
 
 TOPIC, QUEUES = 0, (1, 2)

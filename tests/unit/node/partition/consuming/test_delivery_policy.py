@@ -13,10 +13,10 @@ from node.dispatch.consumer import UNRANKED, Consumer, DispatchOptions, Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.records.cache import RecordCache
-from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
 from tests.unit.node.partition.consuming.delivery_policy_helpers import ManualClock
 

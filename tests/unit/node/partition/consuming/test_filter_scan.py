@@ -11,13 +11,13 @@ import trio.testing
 from node.delivery.record_state import Rules
 from node.partition.consuming import filter_scan as scan_module
 from node.partition.consuming.filter_scan import FilterScanner
-from node.records.entries import Command
 from node.records.filtering import matcher_of
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder
 from plait.wire.filters import Filter
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import MemoryLog, command_entry, entry_with
 from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
 from tests.unit.replication.runtime.actor_helpers import TrioClock

@@ -14,9 +14,9 @@ from cluster.model.topic_settings import QueueSettings
 from node.delivery.record_state import EXPIRED
 from node.partition.consuming.queue_lifecycle import RECONNECT_GRACE_MS, QueueLifecycle
 from node.partition.context import PartitionContext
-from node.records.entries import Command
 from node.state.machine import PartitionState
 from replication.runtime.promise import Promise
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.partition.consuming.delivery_policy_helpers import ManualClock
 

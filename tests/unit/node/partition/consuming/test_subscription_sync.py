@@ -13,10 +13,10 @@ from node.delivery.record_state import Rules
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer
 from node.partition.mailbox import Attach, Submit, SubscriptionsChanged
 from node.partition.publish import Publish
-from node.records.entries import Command
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.filters import Filter
 from replication.runtime.environment import Tasks
+from tests.partition_commands import Command
 from tests.unit.node.partition.settings_barrier_helpers import Queue
 
 

@@ -14,9 +14,9 @@ from cluster.model.kafka_configs import CREATED, segment_rules
 from cluster.model.topic_settings import TopicSettings
 from node.partition.kafka.segments import KafkaSegments
 from node.partition.retention import compaction as log_cleaner
-from node.records.entries import Command
 from node.state import time_index
 from node.state.machine import PartitionState
+from tests.partition_commands import Command
 from tests.unit.node.partition.retention.compaction_helpers import World
 
 HOUR_MS = 3_600_000

@@ -9,7 +9,6 @@ import trio
 
 from node.partition.reading.fetch import Fetch, FetchHandler, Locate
 from node.records.decompress import INLINE_BYTES_MAX
-from node.records.entries import Command
 from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header
@@ -18,6 +17,7 @@ from plait.wire.batch.sparse import retain_records
 from plait.wire.errors import OffsetOutOfRange, StorageDamaged
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import MemoryLog, batch_entry, claiming, command_entry, entry_with
 from tests.unit.node.partition.reading.fetch_helpers import NurseryTasks
 

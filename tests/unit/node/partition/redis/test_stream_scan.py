@@ -8,13 +8,14 @@ import trio
 from node.partition.redis import stream_scan
 from node.partition.redis.stream_ids import AppendRequest, IdAssigner
 from node.partition.redis.stream_scan import Positions, StreamScan
-from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, encode_batch, encode_commands
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, encode_batch, encode_commands
 from node.records.redis.stream_ids import NOT_ABOVE_TOP, Append, Trim, implicit_id
 from node.records.rewrite import strip_entry
 from node.state.forward_dedup import NO_FORWARD_ID, incarnation_of
 from node.state.machine import PartitionState
 from plait.wire.batch import assigned, builder, read_header
 from replication.machine.interface import Entry
+from tests.partition_commands import Command
 
 NODE = incarnation_of(1, 1)
 

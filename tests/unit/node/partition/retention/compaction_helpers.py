@@ -15,13 +15,14 @@ from cluster.model.topic_settings import TopicSettings
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.retention.compaction import LogCleaner
-from node.records.entries import Command, batch_of
+from node.records.entries import batch_of
 from node.records.rewrite import strip_entry
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, Record, iterate
 from plait.wire.batch.header import transactional
 from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
+from tests.partition_commands import Command
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.unit.node.memory_log import MemoryLog, command_entry, entry_with

@@ -14,12 +14,12 @@ from trio.testing import MockClock
 from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import TopicSettings
 from node.partition.retention import compaction as cleaning
-from node.records.entries import Command
 from node.records.validation import check_keys
 from node.state import compaction
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.errors import BatchInvalid
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.partition.retention.compaction_helpers import World
 

@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from node.records.entries import Command
 from node.state.commands.redis.stream_groups import Operation, Status
 from node.state.machine import PartitionState
 from node.state.redis import request_results
 from replication.machine.interface import run_steps
+from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 ENTRIES = 600
