@@ -79,7 +79,7 @@ async def test_node_reports_a_command_from_a_newer_version(
     async with running_node(tmp_path):
         pass
     monkeypatch.setattr("node.node.FEATURES", OLD)
-    monkeypatch.delitem(commands._KINDS, commands._NUMBERS[commands.ActivateFeatures])
+    monkeypatch.delitem(commands.CATALOGUE.kinds, 75)  # ActivateFeatures
     with pytest.RaisesGroup(pytest.RaisesExc(StorageDamaged, match="newer version of Plait .* start this node")):
         async with running_node(tmp_path):
             pass

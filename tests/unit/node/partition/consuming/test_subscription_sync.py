@@ -53,4 +53,4 @@ def test_filter_scan_starts_when_the_leader_learns_of_the_subscription() -> None
     settings = SubscriptionSettings(filter=Filter(pattern="eu"))
     events.version, events.there = 5, {"eu": Subscription(5, 1, "eu", settings, 1, 0)}
     events.ask(SubscriptionsChanged())
-    assert events.spawned == ["events/0/eu/sift"]
+    assert events.spawned == ["events/0/eu/filter"]
