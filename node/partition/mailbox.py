@@ -46,7 +46,7 @@ class Detach:
 
 @dataclass(slots=True)
 class Submit:
-    """Propose one command (see node/records/entries.py). The promise resolves with its result."""
+    """Propose one command (see node/state/commands/). The promise resolves with its result."""
 
     command: list[Any]
     promise: Promise[Any] = field(default_factory=Promise)

@@ -27,7 +27,7 @@ from replication.runtime.promise import Promise, rejected, resolved
 CHANNEL = "partition"
 """Peer channel for forwarded requests."""
 PUBLISH = 0
-"""Request kind of a forwarded publish. The RPC kinds are in node/rpc/registry.py."""
+"""Request kind of a forwarded publish. The RPCs are declared in node/rpc/."""
 CLIENT_GONE = 100
 """Request kind that reports a client's disconnect from the calling node."""
 END_STREAM = 101

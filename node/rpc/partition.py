@@ -117,7 +117,7 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
 
 @rpc(13, HEADER, idempotent=False)
 class CommandRpc(MailboxRpc[Any]):
-    """Apply one command (node/records/entries.py) to a partition's state machine and return its result."""
+    """Apply one command (node/state/commands/) to a partition's state machine and return its result."""
 
     command: list[Any]
 

@@ -1,4 +1,4 @@
-"""What test_cluster_simulated.py shares with other tests."""
+"""Three simulated nodes and their SDK clients."""
 
 from __future__ import annotations
 

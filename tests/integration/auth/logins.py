@@ -1,4 +1,4 @@
-"""What test_authentication.py shares with other tests."""
+"""Passwords and a CLI runner for brokers that require logins."""
 
 from plait.bench.harness.broker_process import environment
 from tests.integration.forked_cli import run_cli

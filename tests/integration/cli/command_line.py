@@ -1,4 +1,4 @@
-"""What test_cli.py shares with other tests."""
+"""Runs the CLI against a broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What test_celery.py shares with other tests."""
+"""Runs the Celery application and its worker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What test_restarts.py shares with other tests."""
+"""A broker process that can be killed and started again."""
 
 from __future__ import annotations
 
