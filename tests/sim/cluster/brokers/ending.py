@@ -107,7 +107,8 @@ class Ending:
             await trio.sleep(AGAIN_S)
         content: dict[int, list[tuple[int, bytes]]] = {partition: [] for partition in range(topic.partitions)}
         async for message in topic.read(to_end=True):
-            content[message.partition].append((message.offset, message.value))
+            # A resize that was in flight at the healing may have added the partition.
+            content.setdefault(message.partition, []).append((message.offset, message.value))
         world.topic.finish(content)
         world.queue.finish_queue()
         if world.queue.given_up:
