@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 
 import anyio
@@ -88,7 +89,8 @@ async def work_through_faults(partitions, world):
         while True:
             await anyio.sleep(world.random.uniform(0, 0.5))
             if world.random.random() < 0.2:
-                world.cut_off(world.leader("jobs"))
+                with suppress(ValueError):  # the queue may be between two leaders
+                    world.cut_off(world.leader("jobs"))
                 await anyio.sleep(4)
                 world.internet.heal()
             else:
