@@ -323,14 +323,13 @@ class Peers:
                 self._unsaved[node] = saved
 
     async def _save(self, node: int, incarnation: Incarnation, saved: Promise[None]) -> None:
-        clock = self.environment.clock
         while not saved.done:
             try:
                 await self.save_incarnation(node, incarnation)
                 saved.resolve(None)
             except OSError as error:
                 if self._unsaved.get(node) is saved:  # it is too late to refuse the connection
-                    await clock.sleep_until(clock.monotonic_ns() + SAVE_RETRY_MS * NS_PER_MS)
+                    await self.environment.clock.sleep_ms(SAVE_RETRY_MS)
                 else:
                     saved.reject(Refusal("disk", f"cannot persist the incarnation of node {node}: {error}"))
         if self._unsaved.get(node) is saved:

@@ -21,10 +21,8 @@ def declaration_of(command: Sequence[Any]) -> Declaration:
 
 def apply_command(state: State, lease_id: int, log_time_ms: int, command: Sequence[Any]) -> Any:
     """Run a command's handler. Raises NewerVersion for an unknown command or number of arguments."""
-    handler, arguments = (
-        DECLARATIONS.get(command[0], _UNKNOWN).handler,
-        (state, lease_id, log_time_ms, *command[1:]),
-    )
+    handler = DECLARATIONS.get(command[0], _UNKNOWN).handler
+    arguments = (state, lease_id, log_time_ms, *command[1:])
     try:
         return handler(*arguments)
     except TypeError:
