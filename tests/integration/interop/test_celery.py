@@ -8,7 +8,7 @@ import pytest
 
 import plait.blocking
 from plait.bench.harness.broker_process import BrokerProcess
-from tests.chaos.boxes import free_ports
+from tests.integration.clusters import free_port
 from tests.integration.interop import celery_app
 from tests.integration.interop.celery_shop import TIMEOUT_S, Shop
 
@@ -32,14 +32,14 @@ def test_priorities_retries_countdown_results_and_inspect(plait_broker, tmp_path
 def test_leader_kills_lose_no_task(tmp_path, monkeypatch, queue_type):
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     protocol, login = ("sqs", "test:test@") if queue_type == "sqs-blocking" else ("amqp", "")
-    ports = [f"127.0.0.1:{port}" for port in free_ports(6)]
+    ports = [f"127.0.0.1:{free_port()}" for _ in range(6)]
     peers, gateways = ports[:3], ports[3:]
     with ExitStack() as stack:
         nodes = []
         for n in range(3):
             (tmp_path / str(n)).mkdir()
             flags = ["--peer", peers[n], "--initial", ",".join(peers), f"--{protocol}", gateways[n]]
-            nodes.append(BrokerProcess(tmp_path / str(n), flags))
+            nodes.append(BrokerProcess(tmp_path / str(n), [*flags, "--http", "127.0.0.1:0"], port=free_port()))
             stack.callback(nodes[n].kill)
             nodes[n].launch()
         for node in nodes:

@@ -37,8 +37,10 @@ def test_deletion_waits_for_a_node_that_is_behind(cluster, key, how):
             "native": lambda: native.delete(key),
             "Kafka": lambda: admin.delete_topics([key])[key].result(30),
         }[how]
-        if how == "expiry":
-            deleter.pexpire(key, 100)
+        if how == "expiry":  # PEXPIREAT waits for every node, so it must end well before the pause
+            deadline_s = time.time() + 3
+            deleter.pexpireat(key, int(deadline_s * 1000))
+            time.sleep(max(0, deadline_s - PAUSE_S / 2 - time.time()))
         behind.process.send_signal(signal.SIGSTOP)
         try:
             started = time.monotonic()
