@@ -94,12 +94,14 @@ class Promise(Generic[T]):
     def and_then(self, step: Callable[[T], Promise[U]]) -> Promise[U]:
         """Like `map`, for a step that returns a promise. Once the step has started, it is not abandoned."""
         result: Promise[U] = Promise()
-        started = self.map(step)
-        started.then(
-            lambda _: (
-                result.reject(started.error) if started.error else started.result().then(result.complete_from)
-            )
-        )
+
+        def on_started(started: Promise[Promise[U]]) -> None:
+            if started.error is not None:
+                result.reject(started.error)
+            else:
+                started.result().then(result.complete_from)
+
+        self.map(step).then(on_started)
         result.when_abandoned(self.abandon)
         return result
 
