@@ -29,7 +29,7 @@ class Leader:
     def entry(self, what: int, a: int, b: int, stamp_ms: int) -> Entry:
         self.index += 1
         state = self.state
-        if what == 0:
+        if what == 0 or not state.next_offset:  # a leader never leases a record that it has not proposed
             return entry_of(state, self.index, a % 3, b % 4 + 1, stamp_ms)
         end = max(state.next_offset - 1, 0)
         lease = self.leases[a % len(self.leases)] if self.leases else (1, 0, 0)
