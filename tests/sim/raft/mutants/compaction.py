@@ -5,6 +5,7 @@ from __future__ import annotations
 from node.partition.retention.compaction import LogCleaner, OffsetMap
 from node.state.compaction import CompactionState
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+from tests.unit.node.partition.retention import test_compaction
 
 NO_LAG = "if not lag_ms:\n            return "
 """Where that stands."""
@@ -41,6 +42,7 @@ MUTANTS = (
         (edit(LogCleaner._build_offset_map, ("offset if keys.full else until", "until")),),
         Layer.QUEUES,
         workload="compaction",
+        directed=test_compaction.test_more_keys_than_fit_into_memory_take_more_passes,
     ),
     Mutant(
         "compaction uses uncommitted records",

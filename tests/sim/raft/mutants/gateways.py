@@ -9,6 +9,7 @@ from node.routing.accumulator import Accumulator
 from node.state.machine import PartitionState
 from node.state.redis.stream_groups import StreamGroups
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+from tests.unit.node.coordinator.kafka import test_group_offsets
 
 MUTANTS = (
     Mutant(
@@ -51,6 +52,7 @@ MUTANTS = (
         (edit(group_offsets.apply_group_offsets, ("state.classic.check_commit(", "(")),),
         Layer.GATEWAYS,
         workload="kafka groups",
+        directed=test_group_offsets.test_a_member_of_a_replaced_generation_commits_nothing,
     ),
     Mutant(
         "pending entries not in the snapshot",

@@ -27,7 +27,7 @@ from node.coordinator.kafka.group_offsets import (
     fetch_group_offsets,
 )
 from node.coordinator.offsets import RETENTION_MS, CommitOffsets, ForgetTopic, encode_command
-from plait.wire.errors import LimitReached, NotFound
+from plait.wire.errors import LimitReached, NotFound, StaleGeneration
 from replication.machine.interface import run_steps
 
 DAY_MS = 86_400_000
@@ -120,6 +120,17 @@ def test_a_member_that_commits_nothing_delays_expiry(protocol):
     assert stored(state, "weekly") == [row]
     state.apply_command(1, commit("busy", [row], DAY_MS + 2 * RETENTION_MS))
     assert stored(state, "weekly") == []
+
+
+def test_a_member_of_a_replaced_generation_commits_nothing():
+    state = new_state()
+    profile = MemberProfile(None, "", "", 9_000, 9_000, "consumer", [("range", b"")], ["t"])
+    for command in (Join("g", "old", True, profile, 0), Leave("g", [("old", None)], 0)):
+        state.apply_command(1, encode_classic_command(command))
+    late = CommitGroupOffsets("g", "old", 1, None, encode_commits("g", [GroupOffset(1, 0, 5)], DAY_MS), DAY_MS)
+    with suppress(StaleGeneration):
+        state.apply_command(1, encode_group_offsets(late))
+    assert stored(state, "g") == []
 
 
 @pytest.mark.parametrize(("supersedes", "expected"), [(True, [30, 21, 12]), (False, [10, 11, 12])])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -143,20 +144,21 @@ async def test_records_within_the_compaction_lag_are_kept(autojump_clock: MockCl
         assert world.pairs() == [("a", b"4")]
 
 
-async def test_more_keys_than_fit_into_memory_take_more_passes(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(cleaning, "CHUNK_BYTES", 300)
-    monkeypatch.setattr(cleaning, "KEYS_MAX", 7)
-    async with trio.open_nursery() as nursery:
-        world = World(nursery, settings())
-        for number in range(5):
-            world.publish(*((f"key {at}", b"%d" % number) for at in range(20)))
-        while (due_ms := world.cleaner.due_ms(world.stamp_ms)) is not None:
-            world.stamp_ms = max(world.stamp_ms, due_ms)
-            await world.compact()
-        assert world.passes > 5
-        assert world.pairs() == [(f"key {at}", b"4") for at in range(20)]
+def test_more_keys_than_fit_into_memory_take_more_passes() -> None:
+    async def compact_fully() -> World:
+        async with trio.open_nursery() as nursery:
+            world = World(nursery, settings())
+            for number in range(5):
+                world.publish(*((f"key {at}", b"%d" % number) for at in range(20)))
+            while (due_ms := world.cleaner.due_ms(world.stamp_ms)) is not None:
+                world.stamp_ms = max(world.stamp_ms, due_ms)
+                await world.compact()
+            return world
+
+    with patch.multiple(cleaning, CHUNK_BYTES=300, KEYS_MAX=7):  # no fixtures, because a mutant runs this test
+        world = trio.run(compact_fully, clock=MockClock(autojump_threshold=0))
+    assert world.passes > 5
+    assert world.pairs() == [(f"key {at}", b"4") for at in range(20)]
 
 
 async def test_gap_limit_prefers_the_longest_gaps_until_the_upgrade(
