@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -90,3 +90,12 @@ async def consume(broker: Broker, name: str, prefetch: int = 100, lease_ms: int 
     options = ConsumerOptions(prefetch, lease_ms, "test")
     attachment = await broker.consumers.attach(name, "", options, inbox.deliver, inbox.gone).wait()
     return inbox, attachment
+
+
+def disk_bytes(folder: Path) -> int:
+    """Return the size of the log files, tolerating concurrent deletion."""
+    found = 0
+    for file in (folder / "segments").iterdir():
+        with suppress(FileNotFoundError):
+            found += file.stat().st_size
+    return found

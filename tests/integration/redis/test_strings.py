@@ -17,7 +17,7 @@ from replication.storage.settings import StorageSettings
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import until
 from tests.integration.disk_pressure import LOW, Machine
-from tests.integration.nodes import crashing_node, running_node
+from tests.integration.nodes import crashing_node, disk_bytes, running_node
 from tests.integration.redis.broker import running_broker
 from tests.integration.storage.recover_helpers import corrupt, run_recover
 
@@ -117,7 +117,7 @@ async def test_dead_values_leave_the_disk_and_live_ones_survive_a_crash(tmp_path
             await run(node, "set", f"kept-{number}", b"%0100d" % number)
             await run(node, "set", f"large-{number}", bytes(100_000), deadline="after", deadline_ms=1_000)
         await node.store.flush()
-        await until(lambda: sum(each.stat().st_size for each in tmp_path.glob("segments/*")) < 1 << 20)
+        await until(lambda: disk_bytes(tmp_path) < 1 << 20)
     async with running_node(tmp_path, SMALL_FILES) as node:
         assert [await run(node, "get", f"kept-{n}") for n in range(80)] == [b"%0100d" % n for n in range(80)]
         numbers = [*range(79, -1, -3), 7, 7]

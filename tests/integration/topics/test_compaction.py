@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 import plait
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.clusters import until
-from tests.integration.nodes import batch_of, consume, crashing_node, running_node
+from tests.integration.nodes import batch_of, consume, crashing_node, disk_bytes, running_node
 from tests.integration.topics.compaction_helpers import SMALL, newest
 
 
@@ -49,15 +48,6 @@ async def test_a_record_without_a_key_is_refused_by_a_compacted_topic(plait_brok
         with pytest.raises(plait.BatchInvalid, match="has no key"):
             await prices.publish(b"nobody knows what of")
         assert await newest(prices) == []
-
-
-def disk_bytes(folder: Path) -> int:
-    """Return the size of the log files, tolerating concurrent deletion."""
-    found = 0
-    for file in (folder / "segments").iterdir():
-        with suppress(FileNotFoundError):
-            found += file.stat().st_size
-    return found
 
 
 async def test_one_unacked_message_does_not_pin_later_disk_space(tmp_path: Path) -> None:
