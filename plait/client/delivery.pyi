@@ -1,2 +1,2 @@
-# For type checkers, because `plait` does not export DeliveryOptions. See plait/moved_modules.py.
+# An old module name, for type checkers. See plait/moved_modules.py.
 from plait.client.messages.delivery import *  # noqa: F403

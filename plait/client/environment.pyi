@@ -1,2 +1,5 @@
-# For type checkers, because `plait` does not export ClientEnvironment. See plait/moved_modules.py.
+# An old module name, for type checkers. See plait/moved_modules.py.
 from plait.client.network.environment import *  # noqa: F403
+from plait.client.network.environment import ClientEnvironment
+
+Outside = ClientEnvironment

@@ -1,2 +1,2 @@
-# For type checkers, because `plait` does not export SharedOptions. See plait/moved_modules.py.
+# An old module name, for type checkers. See plait/moved_modules.py.
 from plait.client.topics.shared_subscription import *  # noqa: F403

@@ -1,0 +1,2 @@
+# An old module name, for type checkers. See plait/moved_modules.py.
+from plait.wire.headers.delivery import *  # noqa: F403
