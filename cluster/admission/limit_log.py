@@ -46,7 +46,7 @@ class LimitCounts(Counter[str]):
 
     def count(self, error: Exception | None) -> None:
         if isinstance(error, LimitReached | Overloaded) and not error.counted:
-            error.counted = True
+            error.details["counted"] = True
             if name := limit_name(error):
                 self[name] += 1
 

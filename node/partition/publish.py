@@ -432,7 +432,7 @@ class PublishHandler:
             return None  # or it would never fit
         full = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
         if is_routed and isinstance(full, Overloaded):
-            full.fits = fits
+            full.details["fits"] = fits
         return full
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:

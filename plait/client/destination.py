@@ -182,7 +182,7 @@ class Destination:
         if errors:
             error = errors[0]
             if isinstance(error, PlaitError):
-                error.stored = count - len(errors)
+                error.details["stored"] = count - len(errors)
             if isinstance(error, NotFound):
                 await self._refresh_partitions()
             raise error
@@ -210,7 +210,7 @@ class Destination:
         try:
             self._accumulators.get(self.name, self.partitions, self.group_by_priority).check_size(size_bytes)
         except RecordTooLarge as error:
-            error.stored = 0
+            error.details["stored"] = 0
             raise
 
     async def _refresh_partitions(self) -> None:

@@ -5,13 +5,15 @@ The broker and the SDK raise the same classes, and gateways translate them for t
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, TypeVar, cast, dataclass_transform
+from typing import Any, ClassVar, Final, TypeVar, cast, dataclass_transform
 
 T = TypeVar("T")
+STRICT_ERROR_FIELDS: Final = False
+"""True for Plait's own mypy run (pyproject.toml). Programs may pass any keyword argument to an error."""
 
 
 class _Detail:
-    """An attribute that is stored in `details` under its name. Until it is set, it is not sent."""
+    """An attribute that reads `details`. It has no setter, because a program's subclass may use the same name."""
 
     def __init__(self, default: object) -> None:
         self._default = default
@@ -22,19 +24,23 @@ class _Detail:
     def __get__(self, error: PlaitError | None, owner: type) -> object:
         return self if error is None else error.details.get(self._name, self._default)
 
-    def __set__(self, error: PlaitError, value: object) -> None:
-        error.details[self._name] = value
-
 
 def detail(*, default: T, kw_only: bool = True) -> T:
     return cast(T, _Detail(default))
 
 
-@dataclass_transform(eq_default=False, field_specifiers=(detail,))
-class _TypedDetails(Exception):
-    """Makes type checkers accept exactly the declared fields as a subclass's keyword arguments."""
+if not STRICT_ERROR_FIELDS:
 
-    details: dict[str, Any]
+    class _TypedDetails(Exception):
+        details: dict[str, Any]
+
+else:
+
+    @dataclass_transform(eq_default=False, frozen_default=True, field_specifiers=(detail,))
+    class _TypedDetails(Exception):
+        """Makes mypy accept exactly the declared fields as keyword arguments, and no assignment to them."""
+
+        details: dict[str, Any]
 
 
 class PlaitError(_TypedDetails):
@@ -62,7 +68,7 @@ class PlaitError(_TypedDetails):
 
     def __init__(self, message: str, **details: Any) -> None:
         super().__init__(message)
-        self.message = message
+        self.message = message  # type: ignore[misc]  # mypy takes it for read-only, like the details
         self.details = details
 
     def __str__(self) -> str:
@@ -71,7 +77,7 @@ class PlaitError(_TypedDetails):
     @property
     def retry_after_s(self) -> float:
         """The retry delay in seconds that the broker suggests for Overloaded and StorageFull, or 0."""
-        return self.retry_after_ms / 1000
+        return float(self.details.get("retry_after_ms", 0)) / 1000
 
 
 class InternalError(PlaitError):

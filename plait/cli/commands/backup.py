@@ -169,9 +169,10 @@ def _incomplete(error: PlaitError) -> PlaitError:
             f"the restore is incomplete: {error.message.partition(';')[0]}; a client may have deleted it: "
             "stop the clients, and run the restore again"
         )
-    error.message = f"the restore is incomplete: {error.message}"
+    message = f"the restore is incomplete: {error.message}"
     if error.retriable:
-        error.message = f"{error.message.rstrip('.')}; once that is resolved, run it again to resume"
+        message = f"{message.rstrip('.')}; once that is resolved, run it again to resume"
+    error.message = message  # type: ignore[misc]  # unlike the other fields, it is a plain attribute
     return error
 
 

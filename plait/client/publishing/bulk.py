@@ -62,7 +62,7 @@ async def encode_all(messages: Collection[Publishable], for_queue: bool) -> tupl
         except (TypeError, ValueError, PlaitError) as error:
             error.add_note(f"The message at index {index} is invalid, so no message was sent.")
             if isinstance(error, PlaitError):
-                error.stored = 0
+                error.details["stored"] = 0
             raise
         records.append(record)
         if len(records) % YIELD_MESSAGES == 0:

@@ -1,6 +1,8 @@
 """Former module names give the current modules."""
 
 import pickle
+import subprocess
+import sys
 from importlib import import_module
 
 import pytest
@@ -8,6 +10,7 @@ import pytest
 import plait
 from plait.client.network.environment import ClientEnvironment
 from plait.moved_modules import MOVED, RENAMED
+from tests.tidy.repository import ROOT
 
 
 @pytest.mark.parametrize(("old", "new"), MOVED.items())
@@ -33,3 +36,14 @@ def test_an_unknown_module_is_not_found():
 def test_outside_is_an_alias_of_environment():
     environment = ClientEnvironment()
     assert plait.connect(outside=environment)._environment is environment
+
+
+def test_a_program_with_old_names_and_its_own_error_details_passes_mypy(tmp_path):
+    lines = [f"import {old}" for old in MOVED]
+    lines += [f"from {old} import {name}" for old, names in RENAMED.items() for name in names]
+    lines += ["from plait.client.queue import Queue", "queue: type[plait.Queue] = Queue"]
+    lines += ["class Mine(plait.PlaitError): ...", "Mine('x', order_id=7)", "plait.NotFound('x', name='orders')"]
+    (tmp_path / "program.py").write_text("\n".join(lines))
+    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "program.py"]
+    done = subprocess.run(command, cwd=tmp_path, env={"MYPYPATH": str(ROOT)}, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout
