@@ -5,42 +5,54 @@ The broker and the SDK raise the same classes, and gateways translate them for t
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final, TypeVar, cast, dataclass_transform
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar, cast, dataclass_transform
 
 T = TypeVar("T")
 STRICT_ERROR_FIELDS: Final = False
 """True for Plait's own mypy run (pyproject.toml). Programs may pass any keyword argument to an error."""
 
 
-class _Detail:
-    """An attribute that reads `details`. It has no setter, because a program's subclass may use the same name."""
-
-    def __init__(self, default: object) -> None:
-        self._default = default
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, error: PlaitError | None, owner: type) -> object:
-        return self if error is None else error.details.get(self._name, self._default)
+class _Detail(NamedTuple):
+    default: object
 
 
 def detail(*, default: T, kw_only: bool = True) -> T:
+    """Declare a read-only field that is stored in `details` under its name. Until it is set, it is not sent."""
     return cast(T, _Detail(default))
+
+
+class _ErrorWithDetails(Exception):
+    """Fields are no class attributes, because they would collide with those of a program's subclass."""
+
+    details: dict[str, Any]
+    _detail_defaults: ClassVar[dict[str, object]] = {}
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        declared = {name: each.default for name, each in vars(cls).items() if isinstance(each, _Detail)}
+        for name in declared:
+            delattr(cls, name)
+        if declared:
+            cls._detail_defaults = cls._detail_defaults | declared
+
+    if not TYPE_CHECKING:  # a misspelled field must remain a type error
+
+        def __getattr__(self, name: str) -> object:
+            if name not in self._detail_defaults:
+                return object.__getattribute__(self, name)  # raises the usual AttributeError
+            return self.details.get(name, self._detail_defaults[name])
 
 
 if not STRICT_ERROR_FIELDS:
 
-    class _TypedDetails(Exception):
-        details: dict[str, Any]
+    class _TypedDetails(_ErrorWithDetails):
+        pass
 
 else:
 
     @dataclass_transform(eq_default=False, frozen_default=True, field_specifiers=(detail,))
-    class _TypedDetails(Exception):
+    class _TypedDetails(_ErrorWithDetails):
         """Makes mypy accept exactly the declared fields as keyword arguments, and no assignment to them."""
-
-        details: dict[str, Any]
 
 
 class PlaitError(_TypedDetails):

@@ -1,5 +1,7 @@
 """The typed fields of errors do not disturb a program's own subclasses."""
 
+from dataclasses import dataclass
+
 import pytest
 
 import plait
@@ -19,3 +21,27 @@ def test_a_subclass_may_have_an_attribute_with_the_name_of_a_field(name):
 
     error = OrderFailed("no stock")
     assert (getattr(error, name), error.details, error.retry_after_s) == ("no stock", {}, 0)
+
+
+def test_a_dataclass_inherits_no_default_from_a_field():
+    @dataclass
+    class OrderFailed(plait.LimitReached):
+        limit: float
+        order_id: int
+
+    assert OrderFailed(0.5, 7).limit == 0.5
+
+
+def test_a_field_does_not_hide_the_attribute_of_a_mixin():
+    class Mixin:
+        reason = "mixin"
+
+    class OrderFailed(plait.PlaitError, Mixin):
+        pass
+
+    assert OrderFailed("order failed").reason == "mixin"
+
+
+def test_a_field_of_another_class_is_missing():
+    with pytest.raises(AttributeError, match="limit"):
+        _ = plait.NotFound("missing").limit
