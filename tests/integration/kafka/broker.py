@@ -40,7 +40,7 @@ class KafkaBroker:
             self.process = subprocess.Popen(command, stderr=output, env=self._env)
 
     def wait_ready(self):
-        wait_until(lambda: self._ready_file.exists() or not self.alive)
+        wait_until(lambda: self._ready_file.exists() or not self.alive, 120)  # some tests leave a long log
         assert self.alive, self.log.read_text()
         self.ready = json.loads(self._ready_file.read_text())
         self.node_id = self.ready["node_id"]
