@@ -34,6 +34,7 @@ from confluent_kafka.admin import (
 )
 
 TIMEOUT_S = 60
+ABORT_SETTLES_S = 0.5
 BATCH_BYTES = 8_000
 """Below every `max.message.bytes` of the histories, because Plait also accepts larger batches of small records."""
 PRODUCERS = {
@@ -96,16 +97,17 @@ class Program:
         self.producers: dict[str, Producer] = {}
         self.refused: set[str] = set()
         """The producers that had a record refused since they last began a transaction."""
-        self.replaced: list[Producer] = []
-        """Kept until the end, because librdkafka can crash if a producer is destroyed right after an abort."""
+        self.opened: list[Producer] = []
+        """Every producer, because librdkafka can crash if a producer is destroyed right after an abort."""
         self.offsets: dict[int, list[int]] = defaultdict(list)
         self.partitions = self.first_partitions = self.sent = 0
         self.configs: dict[str, str] = {}
 
     def close(self) -> None:
-        self.producers.clear()
-        self.replaced.clear()
         outcome(result, self.admin.delete_topics([self.name]))
+        time.sleep(ABORT_SETTLES_S)
+        self.producers.clear()
+        self.opened.clear()
 
     def _rank(self, partition: int, offset: int) -> int:
         return offset if offset < 0 else bisect_left(self.offsets[partition], offset)
@@ -166,6 +168,7 @@ class Program:
             if kind.startswith("txn"):
                 settings |= {"transactional.id": f"{self.name}-{kind}", "transaction.timeout.ms": 600_000}
             self.producers[kind] = producer = Producer(settings | {"message.max.bytes": 5_000_000})
+            self.opened.append(producer)
             producer.list_topics(self.name, TIMEOUT_S)
             if kind.startswith("txn"):
                 producer.init_transactions(TIMEOUT_S)
@@ -222,7 +225,7 @@ class Program:
             del self.producers[kind]  # on Kafka, its next transaction often fails
             return "aborted"
         if kind in self.refused:  # likewise after an explicit abort, at a record that depends on timing
-            self.replaced.append(self.producers.pop(kind))
+            del self.producers[kind]
         return None
 
     # Consuming
