@@ -38,12 +38,8 @@ class Keys:
 
     def cached(self, key: bytes) -> TopicView | None:
         """Return the key's stream if this node knows one."""
-        name = self.name(key)
-        state = self._session.broker.keys.peek(name)
-        if state is None or type_of(state) != "stream":
-            return None
-        topic = state.topic
-        return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms)
+        state = self.peek(key)
+        return None if state is None or state.is_expired else self._stream(key, state)
 
     async def find(self, key: bytes) -> TopicView | None:
         """Return the key's stream, or None if the key is missing. Raises RedisError for another type."""
@@ -54,10 +50,19 @@ class Keys:
             outcomes = await self._session.broker.keys.run([Operation("stat", [self.name(key)])])
             if outcomes.items[0].matched:
                 raise RedisError(WRONG_TYPE, "WRONGTYPE")
-        stream = self.cached(key)
-        if stream is None and (state := self.peek(key)) is not None:
+        if (state := self.peek(key)) is None:
+            return None
+        if (stream := self._stream(key, state)) is None:
             raise wrong_type(state)
         return stream
+
+    def _stream(self, key: bytes, state: KeyState) -> TopicView | None:
+        if type_of(state) != "stream":
+            return None
+        topic = state.topic
+        return TopicView(
+            self.name(key), topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms
+        )
 
     async def create(self, key: bytes) -> TopicView:
         """Like `find`, but creates a missing stream."""

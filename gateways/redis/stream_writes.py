@@ -74,7 +74,7 @@ class Adder:
         if self._known is not None and self._known[0] == version:
             return self._known[1]
         name, state = self._keys.name(key), self._keys.peek(key)
-        if state is None or type_of(state) != "stream":
+        if state is None or state.is_expired or type_of(state) != "stream":
             return None
         if state.deadline_ms is None:
             self._known = version, name
@@ -87,7 +87,7 @@ class Adder:
             with suppress(Exception):  # that command's reply has its error
                 await previous.wait()
         streams = self._session.broker.streams
-        if create and self._keys.peek(key) is None:
+        if create and self._keys.cached(key) is None:
             await self._create_upcoming(key)
         outcome = await self._keys.run(key, lambda stream: streams.append(stream.name, append).wait(), create)
         reply = None if outcome is None else _reply(outcome)

@@ -43,6 +43,11 @@ class KeyState:
     topic: Topic
     deadline_ms: int | None
     ttl_ms: int | None
+    """0 if the deadline has passed since the last `refresh`."""
+
+    @property
+    def is_expired(self) -> bool:
+        return self.ttl_ms == 0
 
 
 class KeyService(BrokerService):
@@ -57,6 +62,7 @@ class KeyService(BrokerService):
         self._removed_version = 0  # the last catalogue version that may have removed a topic
         self._visible_version = 0  # the version that the other nodes have been told to apply
         self._next_expiry_ms: float = 0  # no topic that the log time has not yet expired has an earlier deadline
+        self._refreshed_ms = 0  # the other nodes know of every expiry up to this time
         self._numbers = count(1)
         self._is_expiring = False
         self._topics: list[Topic] | None = None
@@ -69,7 +75,7 @@ class KeyService(BrokerService):
         if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
             self._topics = None
         if result is None or isinstance(result.command, RewindTime):
-            self._next_expiry_ms = 0
+            self._next_expiry_ms = self._refreshed_ms = 0
         elif isinstance(result.command, DeleteTopic):
             self._removed_version = self._catalogue.version
         elif isinstance(result.command, ChangeKeys) and result.command.topic_id:
@@ -82,15 +88,18 @@ class KeyService(BrokerService):
             self._tasks.spawn("keys/expiry", self._expire_periodically)
 
     def peek(self, name: str) -> KeyState | None:
-        """Look up a topic or queue in the local catalogue, which may be behind. An expired one is missing."""
+        """Look up a topic or queue in the local catalogue, which may be behind.
+
+        An expired one is missing only after a `refresh`, because the other nodes must learn of the expiry first.
+        """
         topic = self._catalogue.topic(name)
         if topic is None or topic.internal:
             return None
         deadline_ms = self._table.deadlines.get(name)
         if deadline_ms is None:
             return KeyState(topic, None, None)
-        ttl_ms = deadline_ms - self._now_ms()
-        return KeyState(topic, deadline_ms, ttl_ms) if ttl_ms > 0 else None
+        ttl_ms = max(0, deadline_ms - self._now_ms())
+        return KeyState(topic, deadline_ms, ttl_ms) if ttl_ms or deadline_ms > self._refreshed_ms else None
 
     def topics_from(self, topic_id: int) -> Iterator[Topic]:
         """Iterate over the local catalogue's topics in id order. The caller may pause, so some may be gone."""
@@ -107,8 +116,14 @@ class KeyService(BrokerService):
         a client could see that a stream is gone, and then add an entry to it through a node that is behind.
         """
         await self._through_failover(self._metadata.read_barrier)
-        if self._next_expiry_ms <= self._now_ms():
+        now_ms = self._now_ms()
+        if self._next_expiry_ms <= now_ms:
             await self._record_expiries()
+        await self.announce_removals()
+        self._refreshed_ms = max(self._refreshed_ms, now_ms)
+
+    async def announce_removals(self) -> None:
+        """Wait until the other nodes know of every topic that is missing here."""
         if self._visible_version < self._removed_version:
             version = self._catalogue.version
             await self._visibility.wait()

@@ -210,7 +210,7 @@ class StringService(BrokerService):
             if replica is not None and self.key_of(name) == topic.name and replica.state.index.get(name):
                 with suppress(PlaitError):  # the next leader tries again
                     await self._metadata.read_barrier()
-                    if self._keys.peek(topic.name):
+                    if (state := self._keys.peek(topic.name)) and not state.is_expired:
                         await replica.submit(encode_command(Command(None, [Operation("delete", [name])]))).wait()
             await time_slice.maybe_yield()
 

@@ -60,6 +60,7 @@ class SessionKeys(GuardedService):
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
         for each in operations:
             self.check(each)
+        await self._broker.keys.announce_removals()  # a topic of the name may have been deleted since `refresh`
         return await self._broker.strings.run(operations)
 
     async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
