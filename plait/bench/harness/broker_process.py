@@ -7,8 +7,10 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 START_TIMEOUT_S = 60.0
@@ -53,7 +55,7 @@ class BrokerProcess:
         self._ready_file.unlink(missing_ok=True)
         command = [sys.executable, "-m", "plait", "serve", "--native", f"127.0.0.1:{self._port}"]
         command += ["--data", str(self.folder / "data"), "--ready-file", str(self._ready_file), *self.flags]
-        with self._log.open("ab") as log:
+        with self._log.open("ab") as log, _deferring_interrupts():  # or the process could never be killed
             self._launched_s = time.perf_counter()
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment(self.variables)
@@ -111,6 +113,22 @@ class BrokerProcess:
             self.stop()
         else:
             self.kill()
+
+
+@contextmanager
+def _deferring_interrupts() -> Iterator[None]:
+    """Run the handlers of SIGINT and SIGTERM after the block. A child would inherit a signal mask."""
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if is_main and callable(signal.getsignal(each))]
+    received: list[int] = []
+    handlers = {each: signal.signal(each, lambda number, _: received.append(number)) for each in numbers}
+    try:
+        yield
+    finally:
+        for each, handler in handlers.items():
+            signal.signal(each, handler)
+        for number in received:
+            signal.raise_signal(number)
 
 
 def memory_bytes(pid: int) -> int:

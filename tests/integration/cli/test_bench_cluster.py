@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 import time
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from plait.bench.harness.broker_process import BrokerProcess
 from plait.cli.main import main
 from plait.config import exit_codes
 from tests.sampling import sampled
@@ -104,6 +106,26 @@ def test_sigterm_stops_benchmark_brokers(tmp_path: Path) -> None:
     assert process.returncode == exit_codes.INTERRUPTED
     assert list(tmp_path.iterdir()) == []
     assert _processes_of(tmp_path) == 0
+
+
+def test_broker_that_is_interrupted_while_it_is_launched_can_be_killed(tmp_path, monkeypatch):
+    popen = subprocess.Popen
+
+    def interrupted(*arguments, **options):
+        process = popen(*arguments, **options)
+        signal.raise_signal(signal.SIGINT)
+        return process
+
+    monkeypatch.setattr(subprocess, "Popen", interrupted)
+    broker, before = BrokerProcess(tmp_path), signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            broker.launch()
+    finally:
+        signal.signal(signal.SIGINT, before)
+    pid = broker.pid
+    broker.kill()
+    assert not Path(f"/proc/{pid}").exists()
 
 
 def _processes_of(folder: Path) -> int:
