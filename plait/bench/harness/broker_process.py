@@ -105,7 +105,11 @@ class BrokerProcess:
         return self._log.read_text(errors="replace")[-4000:] if self._log.exists() else ""
 
     def __enter__(self) -> BrokerProcess:
-        self.start()
+        try:
+            self.start()
+        except BaseException:
+            self.kill()
+            raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
