@@ -208,6 +208,8 @@ class Flusher:
         can_keep = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
         is_due = new_snapshot and (not can_keep or self.schedule.is_due(log, entries))
         checkpoint = _checkpoint(log) if is_due else None
+        if is_due and log.pins:
+            self.schedule.after_transfers(log)
         log.snapshot_requested = False
         if checkpoint is not None and checkpoint.index <= log.snapshot_index:
             checkpoint = None

@@ -1,7 +1,8 @@
-"""Decides when a Raft group with a large snapshot takes a new one.
+"""Decides when a Raft group takes a snapshot that a flush left out.
 
 A flush normally snapshots every group that wrote to its WAL files. That would make the cost of a write grow with
 the state, so a large snapshot stays in place until the log after it has a comparable size, or for a limited time.
+A group whose snapshot is being sent to another node takes its next one when the transfer has ended.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ class SnapshotSchedule:
         self._clock = clock
         self._settings = settings
         self._waiting: dict[int, tuple[GroupLog, int, int]] = {}  # by group: log, snapshot index, start in ns
+        self._pinned: dict[int, GroupLog] = {}
 
     def can_keep_row(self, log: GroupLog) -> bool:
         """Return whether the log has a large snapshot whose row is still correct, but for the end of the log."""
@@ -45,6 +47,10 @@ class SnapshotSchedule:
         log_bytes += sum(RECORD_BYTES + len(entry.payload) for entry in unflushed if entry.index > row.index)
         return log.snapshot_requested or log_bytes * 100 >= row.state_bytes * self._settings.snapshot_log_percent
 
+    def after_transfers(self, log: GroupLog) -> None:
+        """Make the log overdue when no transfer reads it any more. If it is idle by then, no flush would come."""
+        self._pinned[log.group] = log
+
     def update(self, log: GroupLog) -> None:
         """Note whether the log has flushed entries after a large snapshot. Call after recovery and each flush."""
         row, known = log.snapshot_row, self._waiting.get(log.group)
@@ -57,9 +63,14 @@ class SnapshotSchedule:
         """Return the logs that have waited too long and can take a snapshot now, and restart their wait."""
         now_ns = self._clock.monotonic_ns()
         before_ns = now_ns - (DEFER_LOW_SPACE_MS if low_space else self._settings.snapshot_defer_ms) * 1_000_000
-        found: list[GroupLog] = []
+        unpinned = [self._pinned.pop(group) for group, log in list(self._pinned.items()) if not log.pins]
+        found = [log for log in unpinned if _can_snapshot(log)]
         for log, index, since_ns in list(self._waiting.values()):
-            if since_ns <= before_ns and log.source is not None and not (log.deleted or log.pins or log.install):
+            if since_ns <= before_ns and _can_snapshot(log):
                 self._waiting[log.group] = log, index, now_ns
                 found.append(log)
         return found
+
+
+def _can_snapshot(log: GroupLog) -> bool:
+    return log.source is not None and not (log.deleted or log.pins or log.install)

@@ -1,4 +1,4 @@
-"""A large snapshot is replaced only when the log after it justifies the cost."""
+"""A large snapshot is replaced only when the log after it justifies the cost, and none during a transfer."""
 
 from __future__ import annotations
 
@@ -96,6 +96,23 @@ async def test_idle_group_frees_its_disk_space_in_time_after_a_restart(
         store.log(1).attach(source)
         await trio.sleep(15 if low_space else 605)
         assert (store.log(1).snapshot_index, store.log(1).parts) == (7, [])
+        flushes = store.statistics().flushes
+        await trio.sleep(700)
+        assert store.statistics().flushes == flushes
+
+
+async def test_idle_group_frees_its_disk_space_after_a_transfer(autojump_clock: MockClock) -> None:
+    async with opened(new_disk()) as store:
+        log, source = store.create(1), Source()
+        log.attach(source)
+        await append(log, batches(1, 7), HardState(1, 0))
+        source.index, log.pins = 7, 1
+        await flush_neighbour(store)
+        await trio.sleep(60)
+        assert (log.snapshot_index, len(log.parts)) == (0, 1)
+        log.pins = 0
+        await trio.sleep(5)
+        assert (log.snapshot_index, log.parts) == (7, [])
         flushes = store.statistics().flushes
         await trio.sleep(700)
         assert store.statistics().flushes == flushes
