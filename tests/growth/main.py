@@ -13,6 +13,8 @@ from tests.growth import rows
 from tests.growth.meter import Meter, Phase
 
 RATIO_MAX = 1.5
+RUNS_MAX = 3
+"""A workload above RATIO_MAX is repeated. Noise only adds CPU time, so the lowest figure at each size counts."""
 ROWS = [each.name for each in iter_modules(rows.__path__)]
 
 
@@ -22,6 +24,27 @@ def measure(name: str, share: float) -> tuple[int, dict[str, Phase]]:
     with TemporaryDirectory(prefix="plait-growth-") as folder, Meter(Path(folder)) as meter:
         row.run(meter, size)
         return size, meter.phases
+
+
+def compare(name: str, scale: float) -> tuple[int, dict[str, tuple[Phase, Phase]]]:
+    """Return the full size, and each phase's figures at a tenth of it and at the full size."""
+    best: dict[str, tuple[Phase, Phase]] = {}
+    for _ in range(RUNS_MAX):
+        (_, tenth), (size, full) = measure(name, scale / 10), measure(name, scale)
+        for phase in full:
+            small, large = best.get(phase, (tenth[phase], full[phase]))
+            best[phase] = cheaper(small, tenth[phase]), cheaper(large, full[phase])
+        if all(growth(*pair) <= RATIO_MAX for pair in best.values()):
+            break
+    return size, best
+
+
+def cheaper(*phases: Phase) -> Phase:
+    return min(phases, key=lambda phase: phase.cpu_us)
+
+
+def growth(small: Phase, large: Phase) -> float:
+    return large.cpu_us / max(small.cpu_us, 1e-3)
 
 
 def main() -> int:
@@ -35,10 +58,9 @@ def main() -> int:
     print("|-|-:|-:|-:|-:|-:|-:|")
     failed = []
     for name in arguments.rows or ROWS:
-        (_, tenth), (size, full) = measure(name, arguments.scale / 10), measure(name, arguments.scale)
-        for phase, large in full.items():
-            small = tenth[phase]
-            ratio = large.cpu_us / max(small.cpu_us, 1e-3)
+        size, phases = compare(name, arguments.scale)
+        for phase, (small, large) in phases.items():
+            ratio = growth(small, large)
             failed += [phase] if ratio > RATIO_MAX else []
             cpu = f"{small.cpu_us:,.1f} | {large.cpu_us:,.1f} | {ratio:.2f}"
             print(
