@@ -1,0 +1,63 @@
+"""Declares a request path, and counts its calls."""
+
+from collections.abc import Callable
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from tests.tidy.repository import ROOT
+
+WARM_UP_ROUNDS = 2
+ROUNDS = 6
+OWN_FILES = ("<string>", *(f"{ROOT}/{name}/" for name in ("plait", "gateways", "node", "cluster", "replication")))
+"""The constructors of dataclasses are in `<string>`."""
+
+
+@dataclass(frozen=True)
+class RequestPath:
+    name: str
+    setup: Callable
+    calls_max: int
+    tasks_max: float
+
+
+def request_path(calls_max, tasks_max=0.0):
+    """Declare a path, with the most calls and trio tasks that one of its requests may take on one node.
+
+    The decorated generator takes a `Cluster`. It yields a function that runs a round and returns how many
+    requests that was. Keep `calls_max` about a tenth above the measured count.
+    """
+    return lambda setup: RequestPath(setup.__name__, contextmanager(setup), calls_max, tasks_max)
+
+
+@dataclass(frozen=True)
+class Cost:
+    """Per request."""
+
+    by_function: dict[str, float]
+
+    @property
+    def calls(self):
+        """Plait's own. Trio's depend on how often a node falls idle."""
+        return sum(count for name, count in self.by_function.items() if name.startswith(OWN_FILES))
+
+    @property
+    def tasks(self):
+        return sum(count for name, count in self.by_function.items() if name.endswith(":Runner.spawn_impl"))
+
+
+def measure(cluster, path):
+    """Return the cheapest round, which is the one that timers disturbed least."""
+    costs = []
+    with path.setup(cluster) as run_round:
+        for _ in range(WARM_UP_ROUNDS):
+            run_round()
+        cluster.take_calls()
+        for _ in range(ROUNDS):
+            requests = run_round()
+            costs.append(Cost({name: count / requests for name, count in cluster.take_calls().items()}))
+    return min(costs, key=lambda cost: cost.calls)
+
+
+def repeat(times, request):
+    """Return a round that makes requests one after another."""
+    return lambda: len([request() for _ in range(times)])
