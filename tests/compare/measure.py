@@ -78,7 +78,7 @@ def measure(
         loads = [
             stack.enter_context(
                 getattr(redis_benchmark, workload.kind)(cluster, **workload.options)
-                if protocol == "redis"
+                if workload.kind in ("xadd", "xrange")
                 else running_load(python, cluster, protocol, workload)
             )
             for cluster, protocol in sides

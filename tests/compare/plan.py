@@ -17,7 +17,7 @@ class Workload:
     title: str
     kind: str
     """A function in `load/workloads.py` or `redis_benchmark.py`, called with `options`."""
-    options: dict[str, int | str]
+    options: dict[str, object]
     same_client: bool = False
     """Plait is measured through the peer's protocol instead of its own."""
     nodes: tuple[int, ...] = (1, 3)
@@ -30,7 +30,7 @@ class Peer:
     start: Callable[[Processes, int], brokers.Cluster]
     workloads: tuple[str, ...]
     protocol: str
-    """Selects a port of the cluster and, except for Redis, a `load/*_client.py` module."""
+    """Selects a port of the cluster and a `load/*_client.py` module."""
     warm_up: tuple[str, ...] = ()
     """The workloads that warm up its JVM, in rotation."""
 
@@ -39,14 +39,19 @@ def _publish(title: str, connections: int, queues: int) -> Workload:
     return Workload(title, "publish", {"size_bytes": 100, "connections": connections, "queues": queues})
 
 
-def _deliver(title: str, await_ack: bool) -> Workload:
-    options = {"size_bytes": 100, "connections": 50, "consumers": 10, "await_ack": await_ack}
+def _deliver(title: str, style: str) -> Workload:
+    options = {"size_bytes": 100, "connections": 50, "consumers": 10, "style": style}
     return Workload(title, "deliver", options)
 
 
 def _window(in_flight: int) -> Workload:
     options = {"size_bytes": 100, "in_flight": in_flight}
     return Workload(f"AMQP, confirm and ack, {in_flight} in flight", "window", options, same_client=True)
+
+
+def _request_reply(title: str, reply_to: str) -> Workload:
+    options = {"size_bytes": 100, "reply_to": reply_to}
+    return Workload(f"AMQP, request and reply, {title}", "request_reply", options, same_client=True)
 
 
 def _kafka_throughput() -> dict[str, Workload]:
@@ -57,6 +62,11 @@ def _kafka_throughput() -> dict[str, Workload]:
             name = f"kafka-{kind}-{size}-{codec}".removesuffix("-none")
             title = f"Kafka client, {kind}, {label}, {codec}".removesuffix(", none")
             workloads[name] = Workload(title, kind, options, same_client=True)
+    for name in ("kafka-produce-100", "kafka-produce-1k"):
+        title, options = f"{workloads[name].title}, `flush.messages=1`", {"config": {"flush.messages": "1"}}
+        workloads[f"{name}-flush"] = Workload(
+            title, "produce", workloads[name].options | options, same_client=True
+        )
     return workloads
 
 
@@ -93,6 +103,12 @@ def _xrange(entries: int) -> Workload:
 REDIS_CLIENT = {
     "redis-xadd-1": Workload("XADD, 1 client", "xadd", {"clients": 1}, same_client=True),
     "redis-xadd-50": Workload("XADD, 50 clients", "xadd", {"clients": 50}, same_client=True),
+    "redis-group": Workload(
+        "XREADGROUP and XACK, 10 consumers",
+        "read_group",
+        {"size_bytes": 100, "consumers": 10, "entries": 300_000},
+        same_client=True,
+    ),
     "redis-xrange-1m": _xrange(1_000_000),
     "redis-xrange-10m": _xrange(10_000_000),
 }
@@ -101,10 +117,20 @@ WORKLOADS = {
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
     "spread": _publish("50 connections, 50 queues", 50, 50),
-    "ack": _deliver("Publish, deliver and ack", await_ack=False),
-    "ack-awaited": _deliver("The same; only Plait awaits each ack's sync", await_ack=True),
+    "ack": _deliver("Publish, deliver and ack", "soon"),
+    "ack-awaited": _deliver("The same; only Plait awaits each ack's sync", "awaited"),
+    "worker": _deliver("The same with `plait.Worker`", "worker"),
     "amqp-1": _window(1),
     "amqp-500": _window(500),
+    "amqp-reply-direct": _request_reply("direct reply-to", "direct"),
+    "amqp-reply-queue": _request_reply("one exclusive queue", "queue"),
+    "amqp-reply-new": _request_reply("an exclusive queue per request", "new queue"),
+    "amqp-fanout": Workload(
+        "AMQP, fanout of 1 KB to 100 queues",
+        "fanout",
+        {"size_bytes": 1000, "queues": 100, "in_flight": 10},
+        same_client=True,
+    ),
     "batched-100": Workload("Batched, 100 B", "batched", {"size_bytes": 100}),
     "batched-1k": Workload("Batched, 1 KB", "batched", {"size_bytes": 1000}),
     "amqp-idle": Workload("AMQP, 5,000 idle connections", "idle", {"connections": 5000}, same_client=True),
@@ -117,7 +143,7 @@ PEERS = {
     "rabbitmq": Peer(
         f"RabbitMQ {install.RABBITMQ_VERSION}",
         brokers.rabbitmq,
-        ("single", "shared", "spread", "ack", "ack-awaited", "amqp-1", "amqp-500", "amqp-idle"),
+        ("single", "shared", "spread", "ack", "ack-awaited", "worker", *(n for n in WORKLOADS if "amqp" in n)),
         "amqp",
     ),
     "kafka": Peer(

@@ -25,7 +25,7 @@ def cluster(tmp_path_factory):
         yield brokers.plait(processes, 3, PYTHON)
 
 
-@pytest.mark.parametrize("name", ["single", "ack", "batched-100"])
+@pytest.mark.parametrize("name", ["single", "ack", "worker", "batched-100"])
 def test_workload_runs_on_plait(cluster, name):
     (result,) = measure(PYTHON, [(cluster, "native")], WORKLOADS[name], rounds=1, round_s=0.1)
     assert min(result.rate, result.cpu_s, result.memory_bytes) > 0
@@ -35,7 +35,7 @@ def test_workload_runs_on_plait(cluster, name):
         assert 0 < result.p50_s <= result.p99_s
 
 
-@pytest.mark.parametrize("name", ["amqp-1", "amqp-500"])
+@pytest.mark.parametrize("name", ["amqp-1", "amqp-500", "amqp-reply-direct", "amqp-reply-new"])
 def test_amqp_workload_runs_on_plait(cluster, name):
     (result,) = measure(PYTHON, [(cluster, "amqp")], WORKLOADS[name], rounds=1, round_s=0.1)
     assert min(result.rate, result.cpu_s, result.p50_s) > 0
@@ -43,7 +43,12 @@ def test_amqp_workload_runs_on_plait(cluster, name):
 
 @pytest.mark.parametrize(
     ("name", "options"),
-    [("kafka-produce-1k-lz4", {}), ("kafka-consume-100", {"backlog_bytes": 1_000_000}), ("kafka-latency", {})],
+    [
+        ("kafka-produce-1k-lz4", {}),
+        ("kafka-produce-1k-flush", {}),
+        ("kafka-consume-100", {"backlog_bytes": 1_000_000}),
+        ("kafka-latency", {}),
+    ],
 )
 def test_kafka_workload_runs_on_plait(cluster, name, options):
     workload = replace(WORKLOADS[name], options=WORKLOADS[name].options | options)
@@ -58,7 +63,10 @@ def test_sqs_workload_runs_on_plait(cluster, name):
     assert min(result.rate, result.cpu_s, result.p50_s) > 0
 
 
-@pytest.mark.parametrize(("name", "options"), [("redis-xadd-50", {}), ("redis-xrange-1m", {"entries": 20_000})])
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [("redis-xadd-50", {}), ("redis-group", {"entries": 5_000}), ("redis-xrange-1m", {"entries": 20_000})],
+)
 def test_redis_workload_runs_on_plait(cluster, name, options):
     if not (install.cache() / "redis").exists():
         pytest.skip("needs redis-benchmark, which scripts/compare --peers redis installs")

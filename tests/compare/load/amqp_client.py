@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import aio_pika
 
-from .amqp_pipeline import Pipeline, open_channel
+from .amqp_pipeline import Pipeline, Requester, open_channel
 
 
 class Client:
@@ -17,7 +17,7 @@ class Client:
         persistent = aio_pika.DeliveryMode.PERSISTENT
         return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), name)
 
-    async def consume(self, name, prefetch, on_acked, await_ack):
+    async def consume(self, name, prefetch, on_acked, style):
         async def on_message(message):
             await message.ack()  # AMQP has no response to wait for
             on_acked(message.body)
@@ -30,6 +30,18 @@ class Client:
         await self._queue(name)
         return Pipeline(await open_channel(self._port), await open_channel(self._port), name, prefetch)
 
+    async def requester(self, name, reply_to):
+        await self._queue(name)
+        return Requester(await open_channel(self._port), await open_channel(self._port), name, reply_to).request
+
+    async def fanout(self, name, queues):
+        channel = await self._channel()
+        exchange = await channel.declare_exchange(name, "fanout", durable=True, auto_delete=True)
+        for n in range(queues):
+            await (await self._queue(f"{name}-{n}", channel)).bind(exchange)
+        persistent = aio_pika.DeliveryMode.PERSISTENT
+        return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), "")
+
     async def open_idle(self):
         await open_channel(self._port)
 
@@ -37,10 +49,13 @@ class Client:
         for queue in self._created.values():
             await queue.delete(if_unused=False, if_empty=False)
 
-    async def _queue(self, name):
+    async def _channel(self):
         connection = await aio_pika.connect(host="127.0.0.1", port=self._port)
         await self._stack.enter_async_context(connection)
-        channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
+        return await connection.channel(publisher_confirms=True, on_return_raises=True)
+
+    async def _queue(self, name, channel=None):
+        channel = channel or await self._channel()
         arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": self._nodes}
         queue = self._created[name] = await channel.declare_queue(name, durable=True, arguments=arguments)
         return queue

@@ -1,4 +1,4 @@
-"""A publisher and a consumer on pika's callback API, which needs much less CPU per message than aio-pika."""
+"""Publishers and consumers on pika's callback API, which needs much less CPU per message than aio-pika."""
 
 from __future__ import annotations
 
@@ -56,6 +56,42 @@ class Pipeline:
     def _on_message(self, channel, method, properties, body):
         channel.basic_ack(method.delivery_tag)
         self.on_acked(body)
+
+
+class Requester:
+    """Replies come back "direct", through one exclusive "queue", or through a "new queue" for each request."""
+
+    def __init__(self, client, server, queue, reply_to):
+        self._client, self._queue, self._mode = client, queue, reply_to
+        self._reply_queue = self._reply = None
+        server.basic_consume(queue, self._on_request)
+
+    async def request(self, body):
+        if self._reply_queue is None:
+            self._reply_queue = "amq.rabbitmq.reply-to"
+            if self._mode != "direct":
+                self._reply_queue = (await _call(self._client.queue_declare, "", exclusive=True)).method.queue
+            await _call(self._client.basic_consume, self._reply_queue, self._on_reply, auto_ack=True)
+        self._reply = asyncio.get_running_loop().create_future()
+        self._client.basic_publish("", self._queue, body, pika.BasicProperties(reply_to=self._reply_queue))
+        consumer_tag = await self._reply
+        if self._mode == "new queue":
+            await _call(self._client.basic_cancel, consumer_tag)
+            await _call(self._client.queue_delete, self._reply_queue)
+            self._reply_queue = None
+
+    def _on_request(self, channel, method, properties, body):
+        channel.basic_publish("", properties.reply_to, body)
+        channel.basic_ack(method.delivery_tag)
+
+    def _on_reply(self, channel, method, properties, body):
+        self._reply.set_result(method.consumer_tag)
+
+
+def _call(method, *args, **kwargs):
+    done = asyncio.get_running_loop().create_future()
+    method(*args, **kwargs, callback=done.set_result)
+    return done
 
 
 def _fail(source, reason):

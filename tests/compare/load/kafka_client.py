@@ -21,8 +21,9 @@ class Client:
         self._admin = AdminClient(self._settings)
         self._created = []
 
-    def create(self, name, partitions):
-        self._admin.create_topics([NewTopic(name, partitions, self._nodes)])[name].result(TIMEOUT_S)
+    def create(self, name, partitions, config=None):
+        topic = NewTopic(name, partitions, self._nodes, config=config or {})
+        self._admin.create_topics([topic])[name].result(TIMEOUT_S)
         self._created.append(name)
 
     def writer(self, name, compression="none"):

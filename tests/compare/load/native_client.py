@@ -21,20 +21,29 @@ class Client:
     async def sender(self, name):
         return (await self._queue(name)).publish
 
-    async def consume(self, name, prefetch, on_acked, await_ack):
+    async def consume(self, name, prefetch, on_acked, style):
+        tasks = await self._stack.enter_async_context(asyncio.TaskGroup())
+        if style == "worker":
+            worker = plait.Worker()
+
+            @worker.queue(name)
+            async def handle(body: bytes):
+                on_acked(body)
+
+            self._consumers.append((worker, tasks.create_task(worker.serve(await self._connect()))))
+            return
         consumer = (await self._queue(name)).consume(prefetch=prefetch)
         await consumer.start()
 
         async def run():
             async with consumer:
                 async for message in consumer:
-                    if await_ack:
+                    if style == "awaited":
                         await message.ack()
                     else:
                         message.ack_soon()
                     on_acked(message.value)
 
-        tasks = await self._stack.enter_async_context(asyncio.TaskGroup())
         self._consumers.append((consumer, tasks.create_task(run())))
 
     async def producer(self, name, partitions):

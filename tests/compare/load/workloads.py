@@ -11,6 +11,8 @@ import os
 import struct
 from time import perf_counter
 
+from .redis_client import encode
+
 PREFETCH = 20
 TIMESTAMP = struct.Struct("d")
 PARTITIONS = 6
@@ -19,6 +21,7 @@ DISTINCT_BODIES = 2_000
 READ_AT_ONCE = 1_000
 PACE_S = 0.001
 LONG_POLL_S = 20
+XADDS_AT_ONCE = 1_000
 NO_PAUSES = {"fetch.queue.backoff.ms": 1, "fetch.wait.max.ms": 10}
 """By default, librdkafka pauses for 1 s when its buffer is full, and a rewind waits for a 500 ms long poll."""
 
@@ -26,8 +29,20 @@ NO_PAUSES = {"fetch.queue.backoff.ms": 1, "fetch.wait.max.ms": 10}
 async def publish(client, name, *, size_bytes, connections, queues):
     """Each connection publishes one message at a time and waits for its confirmation."""
     senders = [await client.sender(f"{name}-{n % queues}") for n in range(connections)]
-    body = os.urandom(size_bytes)
+    return _closed_loop(senders, os.urandom(size_bytes))
 
+
+async def fanout(client, name, *, size_bytes, queues, in_flight):
+    """One AMQP connection publishes to an exchange that copies each message to all queues."""
+    return _closed_loop([await client.fanout(name, queues)] * in_flight, os.urandom(size_bytes))
+
+
+async def request_reply(client, name, *, size_bytes, reply_to):
+    """An AMQP client sends one request at a time, and a server on another connection replies and acks it."""
+    return _closed_loop([await client.requester(name, reply_to)], os.urandom(size_bytes))
+
+
+def _closed_loop(senders, body):
     async def send_until(send, until_s, latencies):
         while (started_s := perf_counter()) < until_s:
             await send(body)
@@ -41,7 +56,7 @@ async def publish(client, name, *, size_bytes, connections, queues):
     return run
 
 
-async def deliver(client, name, *, size_bytes, connections, consumers, await_ack):
+async def deliver(client, name, *, size_bytes, connections, consumers, style):
     """Publish as above to consumers that ack each message. A round ends when all its messages are acked."""
     senders = [await client.sender(name) for _ in range(connections)]
     padding = os.urandom(size_bytes - TIMESTAMP.size)
@@ -65,7 +80,7 @@ async def deliver(client, name, *, size_bytes, connections, consumers, await_ack
         return len(latencies), latencies
 
     for _ in range(consumers):
-        await client.consume(name, PREFETCH, on_acked, await_ack)
+        await client.consume(name, PREFETCH, on_acked, style)
     return run
 
 
@@ -127,9 +142,9 @@ async def batched(client, name, *, size_bytes):
     return run
 
 
-async def produce(client, name, *, size_bytes, compression):
+async def produce(client, name, *, size_bytes, compression, config=None):
     """Like `batched`, for the Kafka client alone, with bodies that compress to about half their size."""
-    client.create(name, PARTITIONS)
+    client.create(name, PARTITIONS, config)
     writer, bodies = client.writer(name, compression), _compressible(size_bytes)
 
     async def run(until_s):
@@ -251,6 +266,33 @@ async def long_poll(client, name, *, connections):
         await asyncio.sleep(until_s - perf_counter())
         assert not [task.result() for task in polls if task.done()], "a poll received a message"
         return 0, []
+
+    return run
+
+
+async def read_group(client, name, *, size_bytes, consumers, entries):
+    """Each Redis consumer reads one entry of a backlog and acks it. Every round starts at the first entry."""
+    key, admin = name.encode(), await client.connect()
+    client.keys.append(key)
+    for _ in range(entries // XADDS_AT_ONCE):
+        await admin.call(encode(b"XADD", key, b"*", b"data", b"x" * size_bytes) * XADDS_AT_ONCE, 2 * XADDS_AT_ONCE)
+    await admin.call(encode(b"XGROUP", b"CREATE", key, b"g", b"0"))
+
+    async def consumer(number):
+        call = (await client.connect()).call
+        read = encode(*f"XREADGROUP GROUP g c{number} COUNT 1 BLOCK 1000 STREAMS {name} >".encode().split())
+
+        async def read_and_ack(_):
+            entry_id = (await call(read, 13))[7]
+            assert (await call(encode(b"XACK", key, b"g", entry_id)))[0] == b":1"
+
+        return read_and_ack
+
+    read_until = _closed_loop([await consumer(n) for n in range(consumers)], None)
+
+    async def run(until_s):
+        await admin.call(encode(b"XGROUP", b"SETID", key, b"g", b"0"))
+        return await read_until(until_s)
 
     return run
 
