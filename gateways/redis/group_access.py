@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from gateways.redis.errors import RedisError, text
@@ -54,14 +53,23 @@ class GroupAccess:
     async def require(self) -> None:
         await self.run(StreamGroupHandle.summary)
 
-    @asynccontextmanager
-    async def parsing(self) -> AsyncIterator[None]:
+    def parsing(self) -> _Parsing:
         """Report a missing group in preference to a bad argument, as Redis does."""
-        try:
-            yield
-        except RedisError:
-            await self.require()
-            raise
+        return _Parsing(self)
+
+
+class _Parsing:
+    """`asynccontextmanager` costs several times as much."""
+
+    def __init__(self, access: GroupAccess) -> None:
+        self._access = access
+
+    async def __aenter__(self) -> None:
+        pass
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        if isinstance(error, RedisError):
+            await self._access.require()
 
 
 def missing_text(key: bytes, group: bytes) -> str:

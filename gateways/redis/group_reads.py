@@ -14,11 +14,12 @@ from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.group_access import GroupAccess, missing_text
 from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
-from gateways.redis.session import Context, Request
+from gateways.redis.session import Context, Request, in_turn
 from gateways.redis.stream_ids import format_id, parse_id
 from gateways.redis.table import Command, Handlers
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
 from plait.wire.errors import PlaitError
+from replication.runtime.coroutines import move_to_task
 
 
 @dataclass(slots=True)
@@ -67,6 +68,7 @@ async def read_group(request: Request) -> Reply:
 
     if (found := await _read_all(sources, read)) or block_ms is None or not request.may_block:
         return found or NULL_ARRAY
+    await move_to_task()
     request.waits = True
     locks = request.session.shared(_BlockedReads).locks
     turn = locks.setdefault((request.session.database, name, read.min_idle_ms, *streams), trio.StrictFIFOLock())
@@ -167,4 +169,4 @@ def _parse_position(position: bytes) -> int | None:
     return None if position == b">" else parse_id(position)
 
 
-HANDLERS: Handlers = {"XREADGROUP": Command(read_group, -7, blocking=True)}
+HANDLERS: Handlers = {"XREADGROUP": Command(in_turn(read_group), -7, blocking=True)}

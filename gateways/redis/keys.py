@@ -12,6 +12,7 @@ from node.broker import KeyState, TopicView
 from node.broker.redis.streams import CREATED_BY_REDIS
 from node.broker.redis.strings import Operation
 from plait.wire.errors import NotFound
+from replication.runtime.coroutines import move_to_task
 
 T = TypeVar("T")
 STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}
@@ -34,6 +35,7 @@ class Keys:
         return self._session.broker.keys.peek(self.name(key))
 
     async def refresh(self) -> None:
+        await move_to_task()
         await self._session.broker.keys.refresh()
 
     def cached(self, key: bytes) -> TopicView | None:

@@ -9,7 +9,7 @@ from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.group_access import GroupAccess, NoGroup
 from gateways.redis.group_reads import delivery_reply
 from gateways.redis.replies import NULL_ARRAY, Reply
-from gateways.redis.session import Request
+from gateways.redis.session import Request, in_turn
 from gateways.redis.stream_ids import entry_targets, format_id, parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker.redis.stream_groups import DELIVERIES_MAX, Claim, Delivery, PendingQuery, StreamGroupHandle
@@ -154,9 +154,11 @@ def _parse_nack(args: list[bytes]) -> tuple[list[int], int | None, bool]:
 
 
 HANDLERS: Handlers = {
-    "XACK": Command(ack, -4, OverlapKind.ACK, lambda request: entry_targets(request.args[1], request.args[3:])),
-    "XPENDING": Command(pending, -3),
-    "XCLAIM": Command(claim, -6),
-    "XAUTOCLAIM": Command(auto_claim, -6),
-    "XNACK": Command(nack, -7),
+    "XACK": Command(
+        in_turn(ack), -4, OverlapKind.ACK, lambda request: entry_targets(request.args[1], request.args[3:])
+    ),
+    "XPENDING": Command(in_turn(pending), -3),
+    "XCLAIM": Command(in_turn(claim), -6),
+    "XAUTOCLAIM": Command(in_turn(auto_claim), -6),
+    "XNACK": Command(in_turn(nack), -7),
 }

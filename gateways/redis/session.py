@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
@@ -26,6 +26,7 @@ from node.broker.auth.login import Login
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, TimedOut
 from replication.runtime.environment import Environment
+from replication.runtime.promise import Promise
 
 S = TypeVar("S")
 
@@ -80,6 +81,17 @@ class Request:
     @property
     def broker(self) -> BrokerSession:
         return self.session.broker
+
+
+def in_turn(handler: Callable[[Request], Coroutine[Any, Any, Reply]]) -> Callable[[Request], Reply]:
+    """Run a handler without a task. It must follow the rule of replication/runtime/coroutines.py."""
+
+    def start(request: Request) -> Promise[Reply]:
+        reply: Promise[Reply] = Promise()
+        request.session.node.streams.coroutines.start(reply, handler, request)
+        return reply
+
+    return start
 
 
 @dataclass(eq=False)

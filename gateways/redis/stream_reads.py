@@ -13,12 +13,13 @@ from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply, Several, encode
-from gateways.redis.session import Request, Session
+from gateways.redis.session import Request, Session, in_turn
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
 from node.broker.redis.streams import ID_MAX, Page, StreamInfo
 from plait.wire.errors import PlaitError
+from replication.runtime.coroutines import move_to_task
 
 REPLY_BYTES_MAX = 128 << 20
 """Maximum size of a reply. A larger range is an error, and XREAD returns the entries up to this size."""
@@ -149,6 +150,7 @@ async def xread(request: Request) -> Reply:
 
 
 async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block_ms: int) -> Pairs:
+    await move_to_task()
     request.waits = True
     with trio.move_on_after(block_ms / 1_000 or math.inf) as timeout:
         async with trio.open_nursery() as nursery:
@@ -229,8 +231,8 @@ def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[by
 
 
 HANDLERS: Handlers = {
-    "XRANGE": Command(partial(xrange, reverse=False), -4),
-    "XREVRANGE": Command(partial(xrange, reverse=True), -4),
-    "XLEN": Command(xlen, 2),
-    "XREAD": Command(xread, -4, blocking=True),
+    "XRANGE": Command(in_turn(partial(xrange, reverse=False)), -4),
+    "XREVRANGE": Command(in_turn(partial(xrange, reverse=True)), -4),
+    "XLEN": Command(in_turn(xlen), 2),
+    "XREAD": Command(in_turn(xread), -4, blocking=True),
 }

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+import threading
+import types
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, Generic, TypeVar
 
 import structlog
@@ -15,6 +17,14 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 _logger = structlog.get_logger("plait.actors")
+
+
+class _Thread(threading.local):
+    is_in_turn = False
+    """Whether the running coroutine belongs to `Coroutines` (coroutines.py), and not to a trio task."""
+
+
+THREAD = _Thread()
 
 
 class Promise(Generic[T]):
@@ -127,7 +137,11 @@ class Promise(Generic[T]):
 
     async def wait(self) -> T:
         """Wait for completion, then return the value or raise the error."""
-        if not self.done:
+        if self.done:
+            pass
+        elif THREAD.is_in_turn:
+            await _suspend(self)
+        else:
             event = trio.Event()
             self.then(lambda _: event.set())
             try:
@@ -156,6 +170,11 @@ class Promise(Generic[T]):
             callback(self)
         except Exception as error:  # a bug in the callback must not crash the code that completes the promise
             _logger.error("answer not taken", exc_info=error)
+
+
+@types.coroutine
+def _suspend(promise: Promise[Any]) -> Generator[object, None, None]:
+    yield promise
 
 
 def resolved(value: T) -> Promise[T]:

@@ -25,6 +25,7 @@ from node.rpc.redis.streams import Page as Page
 from node.rpc.redis.streams import SetStreamIdRpc, TrimStreamRpc
 from plait.wire.batch.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
+from replication.runtime.coroutines import Coroutines
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
@@ -37,6 +38,8 @@ class Streams(BrokerService):
 
     def __init__(self, context: BrokerContext, forwarder: PublishForwarder) -> None:
         super().__init__(context)
+        self.coroutines = Coroutines(forwarder.host, "redis command", context.tasks)
+        """Runs the gateway's commands on streams."""
         self._appenders = StreamAppenders(
             forwarder.host, context.tasks, context.rpc, forwarder.incarnation, context.limits.max_batch_bytes
         )

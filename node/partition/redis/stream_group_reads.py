@@ -6,12 +6,10 @@ state machine refuses a read whose starting point turns out to be wrong.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
-
-import trio
 
 from cluster.admission.limit_log import LimitLog
 from cluster.model.features import LEVEL_7
@@ -24,7 +22,7 @@ from node.state.commands.redis.stream_groups import Operation, Status, claimable
 from node.state.machine import PartitionState
 from node.state.redis.stream_groups import LIMITS, StreamGroup
 from plait.wire.errors import LimitReached
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, all_of, resolved
 
 _LIMITS = {
     Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
@@ -40,6 +38,7 @@ def limit_error(status: int, **details: Any) -> LimitReached:
 
 CLAIM_POLL_MS_MIN = 100
 """The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
+_FIRST = resolved(None)
 
 
 class GroupRead(NamedTuple):
@@ -58,23 +57,32 @@ class Wakeup(NamedTuple):
     after_ms: int | None
 
 
-@dataclass
 class _Pipeline:
-    lock: trio.StrictFIFOLock = field(default_factory=trio.StrictFIFOLock)
-    last: Promise[Any] | None = None
-    """The latest proposed read."""
-    last_id: int = 0
-    """Where that read should leave the cursor."""
+    """The reads of one group, which choose their entries one at a time."""
+
+    def __init__(self) -> None:
+        self.last: Promise[Any] | None = None
+        """The latest proposed read."""
+        self.last_id = 0
+        """Where that read should leave the cursor."""
+        self._turns: deque[Promise[None]] = deque()
 
     @property
     def busy(self) -> bool:
         return self.last is not None and not self.last.done
 
+    def enter(self) -> Promise[None]:
+        """Return a promise that resolves when the earlier reads have left. Always pass it to `leave`."""
+        self._turns.append(Promise() if self._turns else _FIRST)
+        return self._turns[-1]
+
+    def leave(self, turn: Promise[None]) -> None:
+        self._turns.remove(turn)
+        if self._turns:
+            self._turns[0].resolve(None)
+
     async def drain(self) -> None:
-        if self.last is not None:
-            done = trio.Event()
-            self.last.then(lambda _: done.set())
-            await done.wait()
+        await all_of([self.last]).wait()
 
 
 class StreamGroupReads:
@@ -110,38 +118,60 @@ class StreamGroupReads:
     async def read(
         self, request: Sequence[int], name: bytes, read: GroupRead
     ) -> tuple[list[Any], list[StreamEntry], Wakeup]:
-        """Return the result of READ, the entries that were loaded for it, and when to repeat an empty read."""
-        pipeline = self._pipelines.setdefault(name, _Pipeline())
-        state, overlaps = self._state, read.min_idle_ms is None
+        """Return the result of READ, the entries that were loaded for it, and when to repeat an empty read.
+
+        Only a read that proposes nothing needs ReadIndex. A commit in the same term confirms the others.
+        """
+        pipeline = self._pipelines.get(name) or self._pipelines.setdefault(name, _Pipeline())
+        replica, overlaps, is_confirmed = self._stream.replica, read.min_idle_ms is None, False
+        leader = replica.leader
         while True:
-            async with pipeline.lock:
+            turn = pipeline.enter()
+            try:
+                await turn.wait()
                 if not overlaps:
                     await pipeline.drain()
-                wakeup = Wakeup(state.last_stable_offset, state.stream_groups.version, None)
-                group = state.stream_groups.groups.get(name)
-                if group is None:
-                    return [Status.NO_GROUP, None], [], wakeup
-                ahead = pipeline.busy
-                after_id = pipeline.last_id if ahead else group.last_id
-                entries = await self._entries_after(after_id, read.limit)
-                if ahead and not entries:  # the read in flight may yet take fewer entries than it chose
-                    await pipeline.drain()
-                    after_id = group.last_id
-                    entries = await self._entries_after(after_id, read.limit)
-                if read.min_idle_ms is not None:
-                    wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
-                consumer = group.consumers.get(read.consumer)
-                is_retry = state.stream_groups.results.may_be_applied((request[0], request[1]))
-                if consumer is not None and not (entries or is_retry or wakeup.after_ms == 0):
-                    consumer.polled_ms = self.now_ms()
-                    return [Status.OK, []], [], wakeup
-                new = [[entry.id, entry.offset] for entry in entries]
-                pipeline.last = proposed = self.propose(request, Operation.READ, name, [*read, after_id, new])
-                pipeline.last_id = entries[-1].id if entries else after_id
-            result = await proposed.wait()
-            if result[0] != Status.STALE:
-                return result, entries, wakeup
-            overlaps = False
+                wakeup = Wakeup(self._state.last_stable_offset, self._state.stream_groups.version, None)
+                group, proposed = self._state.stream_groups.groups.get(name), None
+                if group is not None:
+                    after_id, entries = await self._choose(pipeline, group, read.limit)
+                    if replica.leader is not leader:
+                        raise replica.refusal()
+                    if read.min_idle_ms is not None:
+                        wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
+                    if entries or wakeup.after_ms == 0 or self._needs_command(request, group, read.consumer):
+                        arguments = [*read, after_id, [[entry.id, entry.offset] for entry in entries]]
+                        pipeline.last = proposed = self.propose(request, Operation.READ, name, arguments)
+                        pipeline.last_id = entries[-1].id if entries else after_id
+            finally:
+                pipeline.leave(turn)
+            if proposed is not None:
+                result = await proposed.wait()
+                if result[0] != Status.STALE:
+                    return result, entries, wakeup
+                overlaps = False
+            elif not is_confirmed:
+                await replica.read_index().wait()
+                is_confirmed = True
+            elif group is None:
+                return [Status.NO_GROUP, None], [], wakeup
+            else:
+                group.consumers[read.consumer].polled_ms = self.now_ms()
+                return [Status.OK, []], [], wakeup
+
+    async def _choose(self, pipeline: _Pipeline, group: StreamGroup, limit: int) -> tuple[int, list[StreamEntry]]:
+        """Return the ID that the cursor should have after the reads in flight, and the entries that follow it."""
+        if pipeline.busy:
+            if entries := await self._entries_after(pipeline.last_id, limit):
+                return pipeline.last_id, entries
+            await pipeline.drain()  # the read in flight may yet take fewer entries than it chose
+        after_id = group.last_id
+        return after_id, await self._entries_after(after_id, limit)
+
+    def _needs_command(self, request: Sequence[int], group: StreamGroup, consumer: bytes) -> bool:
+        """Return whether an empty read must create its consumer, or fetch the result of an earlier attempt."""
+        results = self._state.stream_groups.results
+        return consumer not in group.consumers or results.may_be_applied((request[0], request[1]))
 
     async def _entries_after(self, after_id: int, limit: int) -> list[StreamEntry]:
         if after_id >= self._state.stream.last_id:

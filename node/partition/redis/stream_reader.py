@@ -13,7 +13,10 @@ from node.partition.redis.stream_scan import Positions, StreamScan
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
 from node.state.machine import PartitionState
 from plait.wire.errors import Overloaded, PlaitError
+from replication.runtime.actor import Host
+from replication.runtime.coroutines import Coroutines, move_to_task
 from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 
@@ -31,11 +34,16 @@ class StreamInfo(NamedTuple):
 class StreamReplica(Protocol):
     """The parts of `Partition` that `StreamReader` uses."""
 
+    name: str
+    host: Host
     state: PartitionState
     fetches: FetchHandler
     failure: PlaitError | None
 
+    @property
+    def leader(self) -> object: ...
     def refusal(self) -> PlaitError: ...
+    def read_index(self) -> Promise[int]: ...
     def post_or_reject(self, message: Submit) -> None: ...
 
 
@@ -43,8 +51,9 @@ class StreamReader:
     """Reads by ID (`Partition.stream`). The caller confirms leadership first. Methods raise PlaitError."""
 
     def __init__(self, replica: StreamReplica, log: GroupLog, tasks: Tasks) -> None:
-        self.tasks = tasks
-        self._replica = replica
+        self.coroutines = Coroutines(replica.host, f"{replica.name}/stream", tasks)
+        self.replica = replica
+        self._tasks = tasks
         self._state = replica.state
         self._log = log
         self._positions = Positions()
@@ -99,7 +108,8 @@ class StreamReader:
 
     async def wait(self, offset: int, wait_ms: float) -> None:
         """Wait until a record at or after `offset` is readable, or for `wait_ms`. Raises if leadership ends."""
-        replica, ready = self._replica, trio.Event()
+        await move_to_task()
+        replica, ready = self.replica, trio.Event()
 
         def check() -> None:
             if replica.failure is not None or self._state.last_stable_offset > offset:
@@ -118,8 +128,8 @@ class StreamReader:
     async def submit(self, command: list[Any]) -> Any:
         """Propose a command, and return its result."""
         message = Submit(command)
-        self._replica.post_or_reject(message)
+        self.replica.post_or_reject(message)
         return await message.promise.wait()
 
     def _scan(self) -> StreamScan:
-        return StreamScan(self._state, self._log, self.tasks, self._positions)
+        return StreamScan(self._state, self._log, self._tasks, self._positions)

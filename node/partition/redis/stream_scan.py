@@ -19,6 +19,7 @@ from node.state.redis.stream import StreamState
 from plait.wire.batch.records import iterate_run
 from plait.wire.errors import StorageDamaged
 from replication.machine.interface import Entry
+from replication.runtime.coroutines import move_to_task
 from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
 
@@ -119,7 +120,9 @@ class StreamScan:
         """Return the stream's last ID, or the ID just below the first record of the oldest open transaction."""
         state = self._state
         while (offset := state.last_stable_offset) < state.next_offset:
-            entries = self._log.cached_from_offset(offset, 1) or await self._log.read_from_offset(offset, 1)
+            if not (entries := self._log.cached_from_offset(offset, 1)):
+                await move_to_task()
+                entries = await self._log.read_from_offset(offset, 1)
             if (entry := _containing(entries, offset)) is not None:
                 return BatchIds(entry).between(offset, offset)[0] - 1
             if offset == state.last_stable_offset:
@@ -173,13 +176,17 @@ class StreamScan:
     async def _decode(self, entry: Entry, offset: int, rest: Rest | None) -> DecodedBatch:
         work = partial(DecodedBatch, entry, offset, rest=rest)
         batch = None if rest else decode_inline(work, entry.record_count)
-        return batch if batch is not None else await decode_in_thread(self._tasks, work)
+        if batch is not None:
+            return batch
+        await move_to_task()
+        return await decode_in_thread(self._tasks, work)
 
     async def _batch(self, offset: int, read_from: int, read_bytes: int) -> Entry | None:
         """Return the batch of a live offset, or None if the offset was removed during the read."""
         entry = _containing(self._read, offset) or _containing(self._log.cached_from_offset(offset, 1), offset)
         if entry is not None:
             return entry
+        await move_to_task()
         for start in dict.fromkeys((read_from, offset)):
             end = self._state.next_offset  # later entries may be overwritten
             entries = await self._log.read_from_offset(start, read_bytes)

@@ -9,6 +9,7 @@ from node.records.redis.stream_ids import ID_MAX, Trim
 from node.state.commands.redis import stream_references
 from node.state.commands.redis.stream_references import References, TrimPosition, plan_trim
 from node.state.machine import PartitionState
+from replication.runtime.coroutines import move_to_task
 
 
 async def trim_with_references(state: PartitionState, reader: StreamReader, trim: Trim, before: int | None) -> int:
@@ -31,5 +32,6 @@ async def trim_with_references(state: PartitionState, reader: StreamReader, trim
             removed += count
         else:
             position = step.following
+            await move_to_task()
             await trio.lowlevel.checkpoint()
     return removed

@@ -22,6 +22,7 @@ from node.rpc.encodings import CBOR
 from node.rpc.redis.streams import StreamRpc
 from node.state.commands.redis.stream_groups import Operation, Status, is_idle
 from node.state.redis.stream_groups import COMMAND_ENTRIES_MAX, lag
+from replication.runtime.coroutines import move_to_task
 
 LOAD_BYTES = 4 << 20
 """The size after which a response takes no more entries."""
@@ -37,10 +38,17 @@ class GroupCommandRpc(StreamRpc[Any]):
     group: bytes
     arguments: list[Any]
 
+    @property
+    def needs_read_index(self) -> bool:
+        return self._moves_to_end
+
+    @property
+    def _moves_to_end(self) -> bool:
+        return self.operation in (Operation.CREATE, Operation.SET_ID) and self.arguments[0] is None
+
     async def run(self, partition: Partition) -> Any:
         state, arguments = partition.state, self.arguments
-        from_end = self.operation in (Operation.CREATE, Operation.SET_ID) and arguments[0] is None
-        if from_end and state.last_stable_offset < state.next_offset:  # do not skip an open transaction
+        if self._moves_to_end and state.last_stable_offset < state.next_offset:  # do not skip an open transaction
             arguments = [await partition.stream.stable_id(), *arguments[1:]]
         version = state.stream_groups.version
 
@@ -61,6 +69,10 @@ class ReadGroupRpc(StreamRpc[Any]):
     group: bytes
     read: Sequence[Any]
 
+    @property
+    def needs_read_index(self) -> bool:
+        return False
+
     async def run(self, partition: Partition) -> Any:
         return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))
 
@@ -74,8 +86,10 @@ class WaitForGroupRpc(StreamRpc[None]):
     max_wait_ms: int
 
     async def run(self, partition: Partition) -> None:
+        await move_to_task()
         state, changed = partition.state, trio.Event()
-        if (state.last_stable_offset, state.stream_groups.version) != (self.end_offset, self.version):
+        now = state.last_stable_offset, state.stream_groups.version
+        if now != (self.end_offset, self.version) or partition.failure is not None:
             return
         partition.fetches.watchers[changed.set] = None
         try:

@@ -28,6 +28,7 @@ from node.state.compaction import GAPS_MAX
 from node.state.redis.stream_idempotence import IdempotenceInfo
 from plait.wire.batch import read_header
 from plait.wire.errors import LimitReached, OutcomeUnknown, PlaitError
+from replication.runtime.coroutines import move_to_task
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
@@ -42,25 +43,35 @@ class Page(NamedTuple):
 
 
 class StreamRpc(PartitionRpc[T]):
-    """Base class for RPCs that run as a task on the leader, after ReadIndex."""
+    """Base class for RPCs that run as a coroutine on the leader; see replication/runtime/coroutines.py."""
+
+    @property
+    def needs_read_index(self) -> bool:
+        """False if the result comes from a log entry, whose commit confirms the leadership as well."""
+        return True
 
     async def run(self, partition: Partition) -> T:
         raise NotImplementedError
 
     def serve(self, partition: Partition, promise: Promise[T]) -> None:
-        partition.stream.tasks.spawn(f"{partition.name}/stream", self._run_task, partition, promise)
+        partition.stream.coroutines.start(promise, self._run_as_leader, partition)
 
-    async def _run_task(self, partition: Partition, promise: Promise[T]) -> None:
-        with trio.CancelScope() as scope:
-            promise.when_abandoned(scope.cancel)
-            try:
+    async def _run_as_leader(self, partition: Partition) -> T:
+        try:
+            if self.needs_read_index:
                 await partition.read_index().wait()
-                promise.resolve(await self.run(partition))
-            except PlaitError as error:
-                promise.reject(error)
-            except Exception:  # the host fences the replica, but the caller must not wait forever
-                promise.reject(OutcomeUnknown(f"internal error in {partition.name}", forgotten=True))
-                raise
+            elif partition.failure is not None:
+                raise partition.refusal()
+            return await self.run(partition)
+        except PlaitError:
+            raise
+        except Exception as error:  # the host fences the replica, but the caller must not wait forever
+            partition.tasks.spawn(f"{partition.name}/stream", _fail, error)
+            raise OutcomeUnknown(f"internal error in {partition.name}", forgotten=True) from None
+
+
+async def _fail(error: Exception) -> None:
+    raise error
 
 
 @rpc(215, CBOR, since=6, wait_ms=PUBLISH_WAIT_MS)
@@ -138,6 +149,7 @@ class ReadStreamRpc(StreamRpc[Page]):
         read = partial(partition.stream.read, self.first_id, self.last_id, self.count, self.reverse)
         end, entries = partition.state.last_stable_offset, await read()
         if not entries and self.max_wait_ms:
+            await move_to_task()
             with trio.move_on_after(self.max_wait_ms / 1_000):
                 while not entries:
                     await partition.stream.wait(end, self.max_wait_ms)

@@ -1,0 +1,122 @@
+"""Runs request coroutines within the turn, without a trio task for each.
+
+Such a coroutine may await only `Promise.wait`. It must call `move_to_task` before it uses anything of trio's, such
+as a timeout, an event or a thread, because trio would apply that to whichever task runs the turn.
+"""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, TypeVar
+
+import trio
+
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import Tasks
+from replication.runtime.promise import THREAD, Promise
+
+T = TypeVar("T")
+_MOVE = object()
+
+
+@types.coroutine
+def move_to_task() -> Generator[object, None, None]:
+    """Continue in a trio task, unless the caller already is in one. Other work may run meanwhile."""
+    if THREAD.is_in_turn:
+        yield _MOVE
+
+
+class Coroutines(Actor):
+    """Starts and resumes coroutines from its mailbox, so that none runs inside the code that woke it."""
+
+    __slots__ = ("tasks",)
+
+    def __init__(self, host: Host, name: str, tasks: Tasks) -> None:
+        super().__init__(host, name)
+        self.tasks = tasks
+
+    def start(self, result: Promise[T], run: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> None:
+        """Complete `result` with the value or exception of `run(*args)`. Abandoning it cancels the coroutine."""
+        call = _Call(self, result, run, args)
+        self.post(call, always=True)
+        result.when_abandoned(call.cancel)
+
+    def handle(self, messages: list[_Call]) -> None:
+        THREAD.is_in_turn = True
+        try:
+            for call in messages:
+                call.step()
+        finally:
+            THREAD.is_in_turn = False
+
+
+class _Call:
+    __slots__ = ("_args", "_awaited", "_coroutine", "_owner", "_result", "_run", "_scope")
+
+    def __init__(
+        self, owner: Coroutines, result: Promise[Any], run: Callable[..., Any], args: tuple[Any, ...]
+    ) -> None:
+        self._owner = owner
+        self._result = result
+        self._run = run
+        self._args = args
+        self._coroutine: Any = None  # created by the first step, which a stopped node never takes
+        self._awaited: Promise[Any] | None = None
+        self._scope: trio.CancelScope | None = None
+
+    def step(self) -> None:
+        result = self._result
+        try:
+            if result.abandoned:
+                if self._coroutine is not None:
+                    self._coroutine.close()
+                return
+            if self._coroutine is None:
+                self._coroutine = self._run(*self._args)
+            awaited = self._coroutine.send(None)
+        except StopIteration as stop:
+            result.resolve(stop.value)
+        except Exception as error:  # passed to the caller
+            result.reject(error)
+        else:
+            self._suspend(awaited)
+
+    def cancel(self) -> None:
+        if self._scope is not None:
+            self._scope.cancel()
+        elif (awaited := self._awaited) is not None:
+            self._resume(awaited)
+            awaited.abandon()
+
+    def _suspend(self, awaited: object) -> None:
+        if awaited is _MOVE:
+            self._scope = trio.CancelScope()
+            self._owner.tasks.spawn(self._owner.name, self._finish_in_task, self._scope)
+        elif isinstance(awaited, Promise):
+            self._awaited = awaited
+            awaited.then(self._resume)
+        else:
+            self._result.reject(AssertionError(f"{self._run} used trio before it called move_to_task"))
+        if self._result.abandoned:  # during the step
+            self.cancel()
+
+    def _resume(self, _: Promise[Any]) -> None:
+        if self._awaited is not None:
+            self._awaited = None
+            self._owner.post(self, always=True)
+
+    async def _finish_in_task(self, scope: trio.CancelScope) -> None:
+        with scope:
+            try:
+                value = await _rest_of(self._coroutine)
+            except Exception as error:  # passed to the caller
+                self._result.reject(error)
+            else:
+                self._result.resolve(value)
+
+
+@types.coroutine
+def _rest_of(coroutine: Any) -> Generator[Any, Any, Any]:
+    """Unlike `await`, this accepts a coroutine that has started."""
+    return (yield from coroutine)

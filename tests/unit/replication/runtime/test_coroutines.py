@@ -1,0 +1,101 @@
+"""Coroutines that run within the turn: results, order, cancellation and the move to a task."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from replication.runtime.coroutines import Coroutines, move_to_task
+from replication.runtime.promise import Promise
+from tests.unit.replication.runtime.test_actor import running_host
+
+
+@asynccontextmanager
+async def running():
+    """Yield a function that starts a coroutine, and the list of the tasks that were spawned."""
+    async with running_host() as (host, failures), trio.open_nursery() as nursery:
+        spawned = []
+
+        def spawn(name, run, *args):
+            spawned.append(name)
+            nursery.start_soon(run, *args)
+
+        def start(run, *args):
+            coroutines.start(result := Promise(), run, *args)
+            return result
+
+        coroutines = Coroutines(host, "test", SimpleNamespace(spawn=spawn))
+        yield start, spawned
+        assert not failures
+
+
+async def wait_for(promise, steps, moves=False):
+    try:
+        if moves:
+            await move_to_task()
+            await move_to_task()
+            await trio.lowlevel.checkpoint()
+        steps.append("waiting")
+        return await promise.wait()
+    finally:
+        steps.append("ended")
+
+
+@pytest.mark.parametrize("moves", [False, True])
+async def test_coroutine_resumes_after_the_code_that_woke_it(moves):
+    async with running() as (start, spawned):
+        result = start(wait_for, awaited := Promise(), steps := [], moves)
+        await wait_all_tasks_blocked()
+        awaited.resolve(7)
+        assert steps == ["waiting"]
+        assert (await result.wait(), len(spawned)) == (7, moves)
+
+
+@pytest.mark.parametrize("moves", [False, True])
+async def test_error_reaches_the_caller(moves):
+    async with running() as (start, _):
+        result = start(wait_for, awaited := Promise(), [], moves)
+        await wait_all_tasks_blocked()
+        awaited.reject(KeyError())
+        with pytest.raises(KeyError):
+            await result.wait()
+
+
+@pytest.mark.parametrize("moves", [False, True])
+async def test_abandoning_cancels_the_coroutine_and_what_it_waits_for(moves):
+    async with running() as (start, _):
+        result = start(wait_for, awaited := Promise(), steps := [], moves)
+        await wait_all_tasks_blocked()
+        result.abandon()
+        await wait_all_tasks_blocked()
+        assert (steps, awaited.abandoned) == (["waiting", "ended"], True)
+        awaited.resolve(7)
+        await wait_all_tasks_blocked()
+        assert not result.done
+
+
+async def test_coroutine_that_is_abandoned_at_once_never_starts():
+    async with running() as (start, _):
+        start(wait_for, Promise(), steps := []).abandon()
+        await wait_all_tasks_blocked()
+        assert steps == []
+
+
+@pytest.mark.parametrize("moves", [False, True])
+async def test_coroutine_that_is_abandoned_while_it_runs_is_cancelled(moves):
+    async def run():
+        result.abandon()
+        await wait_for(Promise(), steps, moves)
+
+    async with running() as (start, _):
+        steps, result = [], start(run)
+        await wait_all_tasks_blocked()
+        assert steps[-1] == "ended"
+
+
+async def test_using_trio_without_a_task_is_an_error():
+    async with running() as (start, _):
+        with pytest.raises(AssertionError, match="move_to_task"):
+            await start(trio.lowlevel.cancel_shielded_checkpoint).wait()
