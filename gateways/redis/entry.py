@@ -11,9 +11,9 @@ from functools import lru_cache
 
 from msgspec import DecodeError, msgpack
 
-from gateways.redis.replies import Reply
+from gateways.redis.replies import Reply, encode
 from gateways.redis.stream_ids import format_id
-from node.broker.redis.streams import StreamEntry
+from node.broker.redis.streams import SEQUENCE_BITS, SEQUENCE_MAX, StreamEntry
 from plait.wire.batch.records import read_headers
 from plait.wire.batch.varint import varint
 from plait.wire.errors import BatchInvalid
@@ -35,6 +35,7 @@ FIELDS_AS_HEADERS_MAX = 1_024
 """An entry with this many fields is packed into the body."""
 _NO_HEADERS = varint(0)
 _CACHED_NAME_BYTES_MAX = 256
+_BODY_ONLY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$4\r\ndata\r\n$%d\r\n%b\r\n"
 
 Content = tuple[bytes | None, bytes | None, bytes]
 """A record's key, body and encoded headers."""
@@ -88,6 +89,22 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
 
 def entry_reply(entry: StreamEntry) -> Reply:
     return [format_id(entry.id), to_fields(entry.key, entry.value, entry.headers)]
+
+
+def encode_entries(entries: Sequence[StreamEntry]) -> bytes:
+    """Encode the `entry_reply` of each entry, which is the same in RESP2 and RESP3."""
+    parts: list[bytes] = []
+    ms_id, prefix = -SEQUENCE_MAX - 1, b""
+    for entry_id, _, key, body, headers in entries:
+        if not 0 <= (sequence := entry_id - ms_id) <= SEQUENCE_MAX:  # neighbours often share their millisecond
+            sequence = entry_id & SEQUENCE_MAX
+            ms_id, prefix = entry_id - sequence, b"%d-%%d" % (entry_id >> SEQUENCE_BITS)
+        text = prefix % sequence
+        if key is None and body is not None and headers == _NO_HEADERS:
+            parts.append(_BODY_ONLY % (len(text), text, len(body), body))
+        else:
+            parts.append(encode([text, to_fields(key, body, headers)], 2))
+    return b"".join(parts)
 
 
 def _read_headers(headers: bytes) -> Sequence[tuple[str, bytes | None]]:

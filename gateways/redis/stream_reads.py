@@ -9,10 +9,10 @@ from functools import partial
 import trio
 
 from gateways.redis.arguments import integer
-from gateways.redis.entry import entry_reply
+from gateways.redis.entry import encode_entries
 from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.keys import Keys
-from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply, Several, encode
+from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply
 from gateways.redis.session import Request, Session, in_turn
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Command, Handlers
@@ -62,7 +62,7 @@ class _Reader:
         """Encode a range, given its first page. It is incomplete if `left_bytes` ends up negative."""
         parts, found = [], 0
         while page is not None:
-            parts.append(encode(Several(map(entry_reply, page.entries)), 2))
+            parts.append(encode_entries(page.entries))
             self.left_bytes -= len(parts[-1])
             found += len(page.entries)
             if page.entries:

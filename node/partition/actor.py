@@ -117,7 +117,7 @@ class Partition(Actor):
 
     @cached_property
     def stream(self) -> StreamReader:
-        return StreamReader(self, self._log, self.tasks)
+        return StreamReader(self, self._log, self.tasks, self._context.stream_cache)
 
     @cached_property
     def group_reads(self) -> StreamGroupReads:

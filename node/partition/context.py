@@ -19,6 +19,7 @@ from node.partition.counters import TrafficCounters
 from node.partition.discard_log import DiscardLog
 from node.partition.mailbox import Published
 from node.raft_groups.leader_hints import LeaderHints
+from node.records.redis.entry_cache import EntryCache
 from node.records.validation import BatchValidator
 from node.state.routed_dead_letters import Route
 from plait.wire.errors import Unavailable
@@ -113,6 +114,7 @@ class PartitionContext:
     clock_status: ClockStatus = field(default_factory=ClockStatus)
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
+    stream_cache: EntryCache = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""
     # Every partition keeps these methods, so they are bound only once.
@@ -124,6 +126,7 @@ class PartitionContext:
     def __post_init__(self) -> None:
         self.validator = BatchValidator(self.tasks)
         self.discard_log = DiscardLog(self.host)
+        self.stream_cache = EntryCache(self.pressure.input)
         self.has_spare_memory, self.count_full_window = self._has_spare_memory, self._count_full_window
         self.allows_large_windows = self._allows_large_windows
         self.dead_letters_may_be_dropped = self._dead_letters_may_be_dropped

@@ -10,6 +10,7 @@ import trio
 from node.partition.mailbox import Submit
 from node.partition.reading.fetch import FetchHandler
 from node.partition.redis.stream_scan import Positions, StreamScan
+from node.records.redis.entry_cache import Block, EntryCache
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
 from node.state.machine import PartitionState
 from plait.wire.errors import Overloaded, PlaitError
@@ -50,13 +51,15 @@ class StreamReplica(Protocol):
 class StreamReader:
     """Reads by ID (`Partition.stream`). The caller confirms leadership first. Methods raise PlaitError."""
 
-    def __init__(self, replica: StreamReplica, log: GroupLog, tasks: Tasks) -> None:
+    def __init__(self, replica: StreamReplica, log: GroupLog, tasks: Tasks, cache: EntryCache) -> None:
         self.coroutines = Coroutines(replica.host, f"{replica.name}/stream", tasks)
         self.replica = replica
         self._tasks = tasks
         self._state = replica.state
         self._log = log
         self._positions = Positions()
+        self._cache = cache
+        self._blocks: list[Block] = []
 
     async def seek(self, target: int) -> int:
         """Return an offset that separates the entries with IDs below `target` from the others."""
@@ -132,4 +135,4 @@ class StreamReader:
         return await message.promise.wait()
 
     def _scan(self) -> StreamScan:
-        return StreamScan(self._state, self._log, self._tasks, self._positions)
+        return StreamScan(self._state, self._log, self._tasks, self._positions, self._cache, self._blocks)
