@@ -14,6 +14,8 @@ LINE_BYTES_MAX: Final = 64 * 1024
 """Maximum size of an inline command, as in Redis."""
 LOGIN_BYTES_MAX: Final = 16 * 1024
 """Maximum size of an incomplete command before the client has logged in."""
+REPEAT_BYTES_MAX: Final = 16 * 1024
+"""Maximum size in memory of a command that skips dispatch, and so is not counted toward the node's input."""
 HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 COMMANDS_MAX: Final = 4_096
 """The size and number of a connection's unanswered commands above which parsing pauses."""

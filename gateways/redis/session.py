@@ -164,6 +164,12 @@ class Session(PipelinedSession[Parsed, Request]):
         """This connection's share of `Context.unread_bytes`."""
         self._input_ended = self._client_left = False
         self.commands_started = 0
+        self.repeat: Callable[[list[bytes]], bool] | None = None
+        """Set by a handler, until another command starts. It gets a command that arrives alone, ahead of dispatch,
+        and returns whether that repeats the last one and has started. It must then call `answer_repeat` later.
+        """
+        self._is_undisturbed = False
+        """Whether nothing has happened on the connection since a repeated command started."""
         context.sessions[number] = self
         self.log_out()
 
@@ -177,7 +183,11 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.closing or self._protocol_error:
             return
         self.bytes_received += len(data)
-        if self._unparsed or super()._is_input_full():
+        if not (self._running or self._waiting or self._unparsed):
+            self._parse(bytes(data))
+            if self.repeat is not None and len(self._waiting) == 1 and self._start_repeat(self.repeat):
+                return
+        elif self._unparsed or super()._is_input_full():
             self._unparsed.append(bytes(data))
             self._count_unparsed(len(data))
         else:
@@ -185,6 +195,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self.proceed()
 
     def proceed(self) -> None:
+        self._is_undisturbed = False
         if self._dispatching or self.closing:
             return
         self._dispatching = True
@@ -287,6 +298,15 @@ class Session(PipelinedSession[Parsed, Request]):
         self._reply(request, reply)
         return True
 
+    def answer_repeat(self, reply: bytes | Promise[Reply]) -> None:
+        if self.closing:
+            return
+        if self._is_undisturbed and type(reply) is bytes and not (self.deferred or self.reading_paused):
+            self._held_bytes -= self._running.popleft().size_bytes
+            self.write_buffer.append((encode(reply, self.protocol),))
+        else:
+            self._reply_when_done(self._running[0], reply, cancellable=False)
+
     def shared(self, kind: Callable[[Context], S]) -> S:
         """Return a feature's state for all connections of this node, which is `kind(context)` on first use."""
         state = self.context.states.get(kind)
@@ -359,7 +379,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unread_bytes = 0
         self._drop_unparsed()
         self._parser = Parser()
-        self.transaction = None
+        self.transaction = self.repeat = None
         self.clear_states()
 
     def _wake_waiter(self) -> None:
@@ -422,12 +442,26 @@ class Session(PipelinedSession[Parsed, Request]):
         self.context.unread_bytes += unread_bytes - self._unread_bytes
         self._unread_bytes = unread_bytes
 
+    def _start_repeat(self, repeat: Callable[[list[bytes]], bool]) -> bool:
+        """Start the only command without dispatch. Later ones wait for it, because `Overlap` does not know it."""
+        args, size_bytes = self._waiting[0]
+        if size_bytes > limits.REPEAT_BYTES_MAX or self.write_buffer.full or self.replies_to_drop:
+            return False
+        if self._protocol_error or self._finishing or self.queued_unsent or not repeat(args):
+            return False
+        self._waiting.popleft()
+        self._running.append(Request(self, args, size_bytes))
+        self._must_wait = self._is_undisturbed = True
+        self.commands_started += 1
+        self.context.counters.commands[self.last_command] += 1
+        return True
+
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
         running = len(self._running)
         if running and self._must_wait:
             return False
-        self._must_wait = True
+        self._must_wait, self.repeat = True, None
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from itertools import islice
 
@@ -20,13 +21,15 @@ from gateways.redis.session import Request, Session
 from gateways.redis.stream_ids import INVALID_ID, entry_targets, format_id, parse_id
 from gateways.redis.stream_options import parse_options
 from gateways.redis.table import Command, Handlers, OverlapKind
-from node.broker import TopicView
+from node.broker import BrokerSession, TopicView
 from node.broker.redis.streams import EXHAUSTED, Append
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.promise import Promise
 
 _DIGEST_BYTES = 16
 _LOOK_AHEAD_COMMANDS = 256
+_PLAN_ARGUMENTS_MAX = 10
+"""Bounds what an idle connection keeps, since a command may repeat its options."""
 _KEEP_OTHER_KEYS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
 """Commands whose replies depend on no key but their own."""
 _SET_ID_ERRORS = {
@@ -36,6 +39,29 @@ _SET_ID_ERRORS = {
 }
 
 
+class _Plan:
+    """What was parsed and checked for one XADD. It holds for those that differ only in their fields."""
+
+    __slots__ = ("_keys", "_options", "_rest", "_version", "create", "key", "writer")
+
+    def __init__(self, session: Session, options: list[bytes], append: Append, create: bool, name: str) -> None:
+        self.key = options[1]
+        self.create = create
+        self.writer = session.broker.streams.writer(name, append)
+        self._options = options
+        self._rest = append[3:]
+        self._keys = session.node.keys
+        self._version = self._keys.changed
+
+    def parse(self, args: list[bytes]) -> Append | None:
+        """Return None if the plan does not apply to a command."""
+        at = len(self._options)
+        fields = args[at:]
+        if args[:at] != self._options or not fields or len(fields) % 2 or self._keys.changed is not self._version:
+            return None
+        return tuple.__new__(Append, to_record(fields) + self._rest)
+
+
 class Adder:
     """One connection's XADD commands, which overlap in a pipeline and keep their order."""
 
@@ -43,42 +69,57 @@ class Adder:
         self._session = session
         self._keys = Keys(session)
         self._last_retry: Promise[Reply] | None = None
-        self._known: tuple[tuple[bytes, int, object], str] | None = None
+        self._plan: _Plan | None = None
+        self._planned_for: tuple[BrokerSession, int] | None = None
+        """The user and the database of the plan."""
 
-    def add(self, key: bytes, append: Append, create: bool) -> Reply:
+    def add(self, request: Request) -> Reply:
         """Return a Promise if later commands may start at once, and otherwise a coroutine."""
-        name, trim = self._stream_name(key), append.trim
+        args, session, plan = request.args, self._session, self._plan
         is_retrying = self._last_retry is not None and not self._last_retry.done
-        if name is None or is_retrying or (trim is not None and not trim.is_atomic):
-            return self._resolve_and_add(key, append, create, None)
+        is_planned = self._planned_for == (session.broker, session.database) and not is_retrying
+        if not (plan and is_planned and (append := plan.parse(args))):
+            append, create, fields_at = _parse_add(args)
+            state = self._keys.peek(args[1])
+            is_direct = not is_retrying and _is_atomic(append)
+            if state is None or state.is_expired or type_of(state) != "stream" or not is_direct:
+                return self._resolve_and_add(args[1], append, create, None)
+            plan = _Plan(session, args[:fields_at], append, create, self._keys.name(args[1]))
+            is_reusable = state.deadline_ms is None and not append.producer and fields_at <= _PLAN_ARGUMENTS_MAX
+            self._plan = plan if is_reusable else None
+            self._planned_for = session.broker, session.database
         reply: Promise[Reply] = Promise()
-
-        def on_added(added: Promise[int]) -> None:
-            if added.error is None:
-                outcome = _reply(added.result())
-                reply.reject(outcome) if type(outcome) is RedisError else reply.resolve(outcome)
-            elif isinstance(added.error, NotFound):  # deleted through another node
-                previous, self._last_retry = self._last_retry, reply
-                retry = self._resolve_and_add(key, append, create, previous)
-                self._session.node.tasks.spawn("redis retry", complete, reply, retry)
-            else:
-                reply.reject(added.error)
-
-        self._session.broker.streams.append(name, append).then(on_added)
+        plan.writer.add(append, partial(self._on_added, plan, append, reply))
+        if plan is self._plan and request.may_block:  # inside EXEC, a later command could outdate it unnoticed
+            session.repeat = self._repeat
         return reply
 
-    def _stream_name(self, key: bytes) -> str | None:
-        """Look up a key on this node. The last result holds until the catalogue changes, unless it has a TTL."""
-        session = self._session
-        version = key, session.database, session.node.keys.changed
-        if self._known is not None and self._known[0] == version:
-            return self._known[1]
-        name, state = self._keys.name(key), self._keys.peek(key)
-        if state is None or state.is_expired or type_of(state) != "stream":
-            return None
-        if state.deadline_ms is None:
-            self._known = version, name
-        return name
+    def _repeat(self, args: list[bytes]) -> bool:
+        plan = self._plan
+        if plan is None or (append := plan.parse(args)) is None:
+            return False
+        try:
+            plan.writer.add(append, partial(self._on_repeated, plan, append))
+        except PlaitError:  # `add` reports it
+            return False
+        return True
+
+    def _on_repeated(self, plan: _Plan, append: Append, outcome: int | Exception) -> None:
+        if isinstance(outcome, int) and outcome > 0:
+            self._session.answer_repeat(format_id(outcome))
+        else:
+            reply: Promise[Reply] = Promise()
+            self._on_added(plan, append, reply, outcome)
+            self._session.answer_repeat(reply)
+
+    def _on_added(self, plan: _Plan, append: Append, reply: Promise[Reply], outcome: int | Exception) -> None:
+        if isinstance(outcome, NotFound):  # deleted through another node
+            previous, self._last_retry = self._last_retry, reply
+            retry = self._resolve_and_add(plan.key, append, plan.create, previous)
+            self._session.node.tasks.spawn("redis retry", complete, reply, retry)
+        else:
+            result = outcome if isinstance(outcome, Exception) else _reply(outcome)
+            reply.reject(result) if isinstance(result, Exception) else reply.resolve(result)
 
     async def _resolve_and_add(
         self, key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
@@ -112,6 +153,10 @@ class Adder:
                 nursery.start_soon(create, each)
 
 
+def _is_atomic(append: Append) -> bool:
+    return append.trim is None or append.trim.is_atomic
+
+
 def _would_create(args: list[bytes]) -> bool:
     try:
         return args[0].upper() == b"XADD" and len(args) >= 5 and _parse_add(args)[1]
@@ -128,13 +173,13 @@ def _reply(outcome: int) -> bytes | RedisError:
 
 
 def xadd(request: Request) -> Reply:
-    return request.session.state(Adder).add(request.args[1], *_parse_add(request.args))
+    return request.session.state(Adder).add(request)
 
 
-def _parse_add(args: list[bytes]) -> tuple[Append, bool]:
-    """Return the entry, and whether a missing stream is created."""
+def _parse_add(args: list[bytes]) -> tuple[Append, bool, int]:
+    """Return the entry, whether a missing stream is created, and the position of the first field."""
     if args[2] == b"*" and len(args) % 2:
-        return Append(*to_record(args[3:])), True
+        return Append(*to_record(args[3:])), True, 3
     options = parse_options(args, is_add=True)
     requested, fields = args[options.end] if options.end < len(args) else b"*", args[options.end + 1 :]
     any_sequence = requested.endswith(b"-*")
@@ -151,7 +196,8 @@ def _parse_add(args: list[bytes]) -> tuple[Append, bool]:
     if options.producer:
         content = options.token or msgpack.encode(sorted(zip(fields[::2], fields[1::2], strict=True)))
         producer, token = _digest(options.producer), _digest(content)
-    return Append(*to_record(fields), entry_id, any_sequence, options.trim, producer, token), options.create
+    append = Append(*to_record(fields), entry_id, any_sequence, options.trim, producer, token)
+    return append, options.create, options.end + 1
 
 
 def _digest(value: bytes) -> bytes:

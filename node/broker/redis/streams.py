@@ -19,7 +19,7 @@ from node.records.redis.stream_ids import Append as Append
 from node.records.redis.stream_ids import StreamEntry as StreamEntry
 from node.records.redis.stream_ids import Trim as Trim
 from node.routing.publish_forwarder import PublishForwarder
-from node.routing.redis.stream_appender import StreamAppenders
+from node.routing.redis.stream_appender import OnAdded, StreamAppenders
 from node.rpc.base import Rpc
 from node.rpc.redis.streams import Page as Page
 from node.rpc.redis.streams import SetStreamIdRpc, TrimStreamRpc
@@ -31,6 +31,30 @@ from replication.runtime.promise import Promise, rejected
 T = TypeVar("T")
 CREATED_BY_REDIS = "redis"
 """The topic attribute that allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
+
+
+class StreamWriter:
+    """Adds entries to one stream. It may be used until the catalogue changes."""
+
+    __slots__ = ("_appenders", "_limit_bytes", "_needs_key", "_topic", "group")
+
+    def __init__(self, topic: Topic, appenders: StreamAppenders, max_record_bytes: int) -> None:
+        self.group = topic.groups[0]
+        self._topic = topic
+        self._appenders = appenders
+        self._limit_bytes = record_limit_bytes(topic.settings, max_record_bytes)
+        self._needs_key = "compact" in getattr(topic.settings, "cleanup", "")
+
+    def add(self, append: Append, on_added: OnAdded) -> None:
+        """Raise PlaitError, or call `on_added` later. A trim must be atomic."""
+        if append.id is not None:
+            _check_ids_left(self._topic, append.id)
+        size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)
+        if size_bytes > self._limit_bytes:
+            raise too_large("entry", size_bytes, self._limit_bytes)
+        if self._needs_key and append.key is None:
+            raise BatchInvalid(f"the entry for {self._topic.name} {NO_KEY}; nothing was stored")
+        self._appenders.add(self.group, append, size_bytes, on_added)
 
 
 class Streams(BrokerService):
@@ -58,18 +82,21 @@ class Streams(BrokerService):
 
         The local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
         """
-        topic = self._find(name)
-        _check_ids_left(topic, append.id)
-        size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)
-        if size_bytes > (limit_bytes := record_limit_bytes(topic.settings, self._limits.max_record_bytes)):
-            raise too_large("entry", size_bytes, limit_bytes)
-        if append.key is None and "compact" in getattr(topic.settings, "cleanup", ""):
-            raise BatchInvalid(f"the entry for {topic.name} {NO_KEY}; nothing was stored")
-        group, trim = topic.groups[0], append.trim
+        writer, trim = self.writer(name), append.trim
+        added: Promise[int] = Promise()
+
+        def on_added(outcome: int | Exception) -> None:
+            added.reject(outcome) if isinstance(outcome, Exception) else added.resolve(outcome)
+
         if trim is None or trim.is_atomic:
-            return self._appenders.add(group, append, size_bytes)
-        added = self._appenders.add(group, append._replace(trim=None), size_bytes)
-        return self._spawn("append", self._trim_after(added, group, trim))
+            writer.add(append, on_added)
+            return added
+        writer.add(append._replace(trim=None), on_added)
+        return self._spawn("append", self._trim_after(added, writer.group, trim))
+
+    def writer(self, name: str) -> StreamWriter:
+        """Raises PlaitError. The local catalogue must know the topic."""
+        return StreamWriter(self._find(name), self._appenders, self._limits.max_record_bytes)
 
     def set_id(self, name: str, request: SetStreamIdRpc) -> Promise[str]:
         """Raises PlaitError. The local catalogue must know the topic."""

@@ -8,9 +8,11 @@ to PUBLISH_WAIT_MS.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any
+
+import structlog
 
 from node.partition.publish import PUBLISH_WAIT_MS
 from node.records.redis.stream_ids import Append
@@ -30,7 +32,11 @@ from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS, Tasks
 from replication.runtime.promise import Promise
 
-_Waiting = tuple[Append, int, Promise[int]]
+_logger = structlog.get_logger("plait.node")
+
+OnAdded = Callable[[int | Exception], None]
+"""Takes an append's ID, NOT_ABOVE_TOP, EXHAUSTED or an error."""
+_Waiting = tuple[Append, int, OnAdded]
 """An append with its size in bytes."""
 
 
@@ -48,23 +54,21 @@ class StreamAppenders(Actor):
         self._waiting_bytes: dict[int, int] = {}
         self._failing: set[int] = set()  # the groups whose last request failed
 
-    def add(self, group: int, append: Append, size_bytes: int) -> Promise[int]:
-        """Queue a valid append. The promise resolves to its ID, NOT_ABOVE_TOP or EXHAUSTED."""
-        promise: Promise[int] = Promise()
+    def add(self, group: int, append: Append, size_bytes: int, on_added: OnAdded) -> None:
+        """Queue a valid append, or raise Overloaded."""
         waiting = self._waiting.get(group)
         if waiting is None:
             waiting = self._waiting[group] = deque()
             self._waiting_bytes[group] = 0
             self.post(group, always=True)
         # Each connection limits what it has waiting, but closed ones must not pile up behind a failing stream.
-        waiting_bytes = self._waiting_bytes[group] + len(waiting) * WAITING_MESSAGE_BYTES
-        if waiting_bytes > WAITING_BYTES_MAX and group in self._failing:
-            cause = "too many entries are waiting for the stream; the entry was not stored; try again"
-            promise.reject(Overloaded(cause, reason="producer_queue", retry_after_ms=RETRY_MS))
-        else:
-            waiting.append((append, size_bytes, promise))
-            self._waiting_bytes[group] += size_bytes
-        return promise
+        if group in self._failing:
+            waiting_bytes = self._waiting_bytes[group] + len(waiting) * WAITING_MESSAGE_BYTES
+            if waiting_bytes > WAITING_BYTES_MAX:
+                cause = "too many entries are waiting for the stream; the entry was not stored; try again"
+                raise Overloaded(cause, reason="producer_queue", retry_after_ms=RETRY_MS)
+        waiting.append((append, size_bytes, on_added))
+        self._waiting_bytes[group] += size_bytes
 
     def handle(self, messages: list[Any]) -> None:
         for group in messages:
@@ -95,14 +99,18 @@ class StreamAppenders(Actor):
         self._rpc.call(group, request).then(on_done)
 
     def _on_result(self, group: int, taken: list[_Waiting], done: Promise[list[int]]) -> None:
+        outcomes: Sequence[int | Exception]
         if done.error is None:
             self._failing.discard(group)
-            for (_, _, promise), outcome in zip(taken, done.result(), strict=True):
-                promise.resolve(outcome)
+            outcomes = done.result()
         else:
             self._failing.add(group)
-            for _, _, promise in taken:
-                promise.reject(done.error)
+            outcomes = [done.error] * len(taken)
+        for (_, _, on_added), outcome in zip(taken, outcomes, strict=True):
+            try:
+                on_added(outcome)
+            except Exception as error:  # one failing callback must not block the others
+                _logger.error("answer failed", exc_info=error)
         if self._waiting[group]:
             self.post(group, always=True)
         else:

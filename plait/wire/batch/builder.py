@@ -84,16 +84,16 @@ class BatchBuilder:
         delta = self.count
         self.count = delta + 1
         packed = headers if isinstance(headers, bytes) else packed_headers(headers) if headers else b"\0"
-        if type(value) is bytes and key is None and delta < SHORT_VALUES:
-            length = len(value)
+        if (value is None or type(value) is bytes) and key is None and delta < SHORT_VALUES:
+            length = 0 if value is None else len(value)
             rest = length + len(packed)
             if rest < SHORT_VALUES - 32:
                 timestamp_prefix = self._timestamp_prefix
                 offset = SHORT[delta]
-                prefix = SHORT[length]
+                prefix = _NONE if value is None else SHORT[length]
                 size = len(timestamp_prefix) + len(offset) + len(prefix) + rest + 1
                 head = SHORT[size]
-                self._parts += (head, timestamp_prefix, offset, b"\1", prefix, value, packed)
+                self._parts += (head, timestamp_prefix, offset, b"\1", prefix, value or b"", packed)
                 self.size_bytes += len(head) + size
                 return
         self._append_general(delta, value, key, packed)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from node.broker.access.guard import GuardedService
 from node.broker.redis.stream_groups import GroupsInfo, StreamGroupHandle
-from node.broker.redis.streams import Append, Page, StreamInfo, Trim, may_exhaust_ids
+from node.broker.redis.streams import Append, Page, StreamInfo, StreamWriter, Trim, may_exhaust_ids
 from node.rpc.redis.streams import (
     ConfigureIdempotenceRpc,
     DeleteEntriesRpc,
@@ -30,9 +30,11 @@ class SessionStreams(GuardedService):
     """Removing entries or using up the IDs needs the configure permission, like deleting a topic's records."""
 
     def append(self, name: str, append: Append) -> Promise[int]:
-        if append.trim is not None or may_exhaust_ids(append.id):
-            self._guard.key("configure", name)
-        return self._broker.streams.append(self._guard.key("write", name), append)
+        return self._broker.streams.append(self._key_for(name, append), append)
+
+    def writer(self, name: str, append: Append) -> StreamWriter:
+        """Return a writer for appends with the same ID and trim as this one."""
+        return self._broker.streams.writer(self._key_for(name, append))
 
     def read(
         self, name: str, first_id: int, last_id: int, count: int, reverse: bool = False, wait_ms: int = 0
@@ -58,6 +60,11 @@ class SessionStreams(GuardedService):
     def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
         request = SetStreamIdRpc(last_id, entries_added, max_deleted_id)
         return self._broker.streams.set_id(self._guard.key("configure", name), request)
+
+    def _key_for(self, name: str, append: Append) -> str:
+        if append.trim is not None or may_exhaust_ids(append.id):
+            self._guard.key("configure", name)
+        return self._guard.key("write", name)
 
 
 class SessionStreamGroups(GuardedService):
