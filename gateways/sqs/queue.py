@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 
 from cluster.model.topic_settings import LEASE_MS_MIN, QueueSettings
@@ -27,7 +28,7 @@ UPDATE_ATTEMPTS_MAX = 20
 """How often an update is recomputed because another request changed the queue first."""
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True)
 class SqsQueue:
     name: str
     id: int
@@ -39,11 +40,11 @@ class SqsQueue:
     subscription: str = ""
     subscription_id: int = 0
 
-    @property
+    @cached_property
     def fifo(self) -> bool:
         return self.name.endswith(FIFO_SUFFIX) and not self.topic
 
-    @property
+    @cached_property
     def source(self) -> tuple[str, str]:
         """The name and the subscription to receive from."""
         return self.topic or self.name, self.subscription
@@ -52,25 +53,25 @@ class SqsQueue:
         """Return where a receipt handle is valid. All subscriptions of a topic issue the same lease ids."""
         return f"{cluster_id} {self.subscription_id}" if self.subscription else cluster_id
 
-    @property
+    @cached_property
     def visibility_ms(self) -> int:
         """The default visibility timeout. A lease cannot be empty, so the shortest one stands for 0."""
         lease_ms = self.settings.lease_ms
         return lease_ms if lease_ms > LEASE_MS_MIN else 0
 
-    @property
+    @cached_property
     def wait_s(self) -> int:
         return self._number("ReceiveMessageWaitTimeSeconds", 0, WAIT_S_MAX)
 
-    @property
+    @cached_property
     def max_message_bytes(self) -> int:
         return self._number("MaximumMessageSize", MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
 
-    @property
+    @cached_property
     def content_based_deduplication(self) -> bool:
         return self.attribute("ContentBasedDeduplication") == "true"
 
-    @property
+    @cached_property
     def deduplicates_by_group(self) -> bool:
         return self.attribute("DeduplicationScope") == "messageGroup"
 

@@ -91,7 +91,7 @@ async def _create(request: Request, params: CreateQueue) -> Result:
                 f"You must wait {COOLDOWN_S} seconds after deleting a queue before you can create another with "
                 "the same name.",
             )
-        new.settings = replace(new.settings, **queue_tags.with_tags(new, params.tags))
+        new = replace(new, settings=replace(new.settings, **queue_tags.with_tags(new, params.tags)))
         settings = {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | attributes.settings(new)
         try:
             await broker.admin.create("queue", name, settings).wait()

@@ -6,7 +6,7 @@ needs the same permission as receiving.
 
 from __future__ import annotations
 
-from base64 import b64decode, urlsafe_b64encode
+from binascii import a2b_base64, b2a_base64
 from hashlib import blake2s
 from struct import Struct
 from typing import NamedTuple
@@ -15,6 +15,8 @@ _VERSION = 1
 _FIELDS = Struct(">BQIQQQ")
 _CHECKSUM_BYTES = 5
 """Makes the size a multiple of three, so that the text needs no padding."""
+_TO_URL_SAFE = bytes.maketrans(b"+/", b"-_")
+_FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
 
 
 class Receipt(NamedTuple):
@@ -27,13 +29,13 @@ class Receipt(NamedTuple):
 
 def encode_receipt(receipt: Receipt, scope: str) -> str:
     fields = _FIELDS.pack(_VERSION, *receipt)
-    return urlsafe_b64encode(fields + _checksum(fields, scope)).decode()
+    return b2a_base64(fields + _checksum(fields, scope), newline=False).translate(_TO_URL_SAFE).decode()
 
 
 def decode_receipt(handle: str, scope: str) -> Receipt | None:
     """Return None if the handle was not issued in this scope."""
     try:
-        data = b64decode(handle, b"-_", validate=True)
+        data = a2b_base64(handle.encode().translate(_FROM_URL_SAFE), strict_mode=True)
     except ValueError:
         return None
     fields, checksum = data[: _FIELDS.size], data[_FIELDS.size :]

@@ -66,6 +66,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         wait_ms=wait_s * 1_000,
         client=f"sqs/{request.http.peer_host}",
         whole_groups=queue.fifo,
+        mergeable=not queue.fifo,
     )
     leased = request.broker.receiver.receive(*queue.source, options)
 
@@ -77,19 +78,23 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         received = leased.result()
         if not received.runs:
             return {}
-        groups: dict[str, list[Result]] = {}
-        messages = list(_messages(request, params, queue, received))
-        for group_id, _, message in messages:
-            groups.setdefault(group_id if queue.fifo else "", []).append(message)
-        for group_id in dict.fromkeys(group_id for group_id, is_retry, _ in messages if is_retry and queue.fifo):
-            groups[group_id] = groups.pop(group_id)  # as on AWS, a retried group follows those that were waiting
-        result = {"Messages": [message for group in groups.values() for message in group]}
+        messages = _messages(request, params, queue, received)
+        result = {"Messages": _by_group(list(messages)) if queue.fifo else [each[2] for each in messages]}
         if visibility_ms and not attempt_id:
             return result
         action = "extend" if visibility_ms else "return"  # a repeated attempt restarts the timeout
         return when_done(_settle_all(request, queue, received, action, visibility_ms), lambda: result)
 
     return when_done([leased], respond)
+
+
+def _by_group(messages: Sequence[tuple[str, bool, Result]]) -> list[Result]:
+    groups: dict[str, list[Result]] = {}
+    for group_id, _, message in messages:
+        groups.setdefault(group_id, []).append(message)
+    for group_id in dict.fromkeys(group_id for group_id, is_retry, _ in messages if is_retry):
+        groups[group_id] = groups.pop(group_id)  # as on AWS, a retried group follows those that were waiting
+    return [message for group in groups.values() for message in group]
 
 
 def _empty_after_pause(request: Request) -> Promise[Result]:

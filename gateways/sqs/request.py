@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 import msgspec
@@ -62,14 +62,14 @@ class Context:
 
     def state(self, kind: Callable[[Context], S]) -> S:
         """Return a feature's state in this gateway, which is `kind(context)` on first use. All users share it."""
-        state = self._states.get(kind)
+        state: S | None = self._states.get(kind)
         if state is None:
             state = self._states[kind] = kind(self)
-        return cast(S, state)
+        return state
 
     def new_id(self) -> str:
         """Return a random UUID."""
-        digits = f"{self.env.random.getrandbits(128):032x}"
+        digits = self.env.random.getrandbits(128).to_bytes(16).hex()
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
 
 

@@ -66,8 +66,7 @@ class Call(NamedTuple):
 
 
 def delete_message(request: Request, params: DeleteMessage) -> Pending:
-    changes = [(params.receipt_handle, None)]
-    return on_queue(request, params.queue_url, partial(_settle, request, changes, single_result))
+    return on_queue(request, params.queue_url, partial(_delete, request, params.receipt_handle))
 
 
 def change_message_visibility(request: Request, params: ChangeMessageVisibility) -> Pending:
@@ -83,6 +82,26 @@ def delete_message_batch(request: Request, params: DeleteMessageBatch) -> Pendin
 def change_message_visibility_batch(request: Request, params: ChangeMessageVisibilityBatch) -> Pending:
     changes = [(entry.receipt_handle, entry.visibility_timeout) for entry in params.entries]
     return _settle_batch(request, params.queue_url, [entry.id for entry in params.entries], changes)
+
+
+def _delete(request: Request, handle: str, queue: SqsQueue) -> Pending:
+    """Like `_settle`, for its most frequent case. In a standard queue, a delete succeeds even if it comes late."""
+    if queue.fifo or queue.topic:
+        return _settle(request, [(handle, None)], single_result, queue)
+    broker = request.broker
+    receipt = decode_receipt(handle, queue.receipt_scope(broker.cluster_id))
+    if receipt is None:
+        raise _invalid_handle(handle)
+    topic_id, partition, offset, lease_id, _ = receipt
+    items = [(lease_id, offset, offset)]
+    deleted = broker.receiver.settle(*queue.source, (broker.cluster_id, topic_id), partition, "delete", 0, items)
+
+    def respond() -> Result:
+        if deleted.error is not None:
+            raise _settle_error(handle, deleted.error)
+        return {}
+
+    return when_done([deleted], respond)
 
 
 def _settle_batch(request: Request, url: str, ids: list[str], changes: Sequence[Change]) -> Pending:
@@ -128,8 +147,8 @@ def _settle(
             return plan
         call, offset = plan
         error = results[call].error
-        if error is not None:  # BadRequest means that the handle is from another queue
-            return _invalid_handle(change[0]) if isinstance(error, BadRequest) else error
+        if error is not None:
+            return _settle_error(change[0], error)
         if not is_lost(call, offset):
             return {}
         if queue.fifo:
@@ -181,6 +200,11 @@ def _plan(request: Request, queue: SqsQueue, handle: str, timeout_s: int | None)
         raise invalid_value("VisibilityTimeout", timeout_s, reason)
     call = Call(receipt.topic_id, receipt.partition, action, (timeout_s or 0) * 1_000)
     return call, receipt.offset, receipt.lease_id
+
+
+def _settle_error(handle: str, error: Exception) -> Exception:
+    """BadRequest means that the handle is from another queue."""
+    return _invalid_handle(handle) if isinstance(error, BadRequest) else error
 
 
 def _invalid_handle(handle: str) -> AwsError:

@@ -12,7 +12,7 @@ from node.broker.auth.permissions import Grant
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.consumer_groups import GroupAssignment
 from node.broker.consume.consumers import ConsumerOptions
-from node.broker.consume.receiver import ReceivedRecords, ReceiveOptions
+from node.broker.consume.receive_types import ReceivedRecords, ReceiveOptions
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import is_queue_full
 from node.broker.facade import Broker

@@ -103,7 +103,7 @@ class Broker:
         self.streams = Streams(context, forwarder)
         self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(context, consumer_router, attachments, self.subscriptions, exclusives)
-        self.receiver = Receiver(context, self.consumers)
+        self.receiver = Receiver(context, self.consumers, forwarder.host)
         self.offsets = CommittedOffsets(context)
         self.classic_groups = ClassicGroupService(context)
         self.kafka_groups = KafkaGroups(context)

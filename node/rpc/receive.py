@@ -104,6 +104,9 @@ class SettleReceivedRpc(SettleLeasesRpc):
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:
         kind, subscription, items, *_ = self.command
+        if kind not in _EVENTS:
+            post(replicas, group, Submit(self.command, promise=promise), promise)
+            return
 
         def on_result(done: Promise[Settled]) -> None:
             partition = replicas.partition_of(group)
@@ -111,7 +114,7 @@ class SettleReceivedRpc(SettleLeasesRpc):
             if done.value is None or not done.value.lost or shared is None:
                 promise.complete_from(done)
                 return
-            repeated = shared.history.ranges_of(_EVENTS.get(kind, ()), {item[0] for item in items})
+            repeated = shared.history.ranges_of(_EVENTS[kind], {item[0] for item in items})
             promise.resolve(done.value._replace(lost=subtract(done.value.lost, normalize(repeated))))
 
         message = Submit(self.command)

@@ -8,7 +8,7 @@ from node.broker.access.guard import Guard, GuardedService
 from node.broker.access.lease_holders import LeaseHolders
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.consumers import ConsumerOptions
-from node.broker.consume.receiver import ReceivedRecords, ReceiveOptions
+from node.broker.consume.receive_types import ReceivedRecords, ReceiveOptions
 from node.broker.facade import Broker
 from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.delivery.subscription import Settled

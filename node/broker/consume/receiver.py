@@ -7,17 +7,18 @@ waiting on all of them if necessary, and then leases from one at a time so that 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, LEVEL_7, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consume.attachment import settle_command
 from node.broker.consume.consumers import ConsumerOptions, ConsumerService
+from node.broker.consume.receive_types import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
+from node.broker.consume.request_merger import Item, RequestMerger, Target
 from node.broker.service import BrokerContext, BrokerService
 from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
 from node.delivery.subscription import Settled
@@ -29,11 +30,10 @@ from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from plait.wire.queue_arguments import is_quorum
+from replication.runtime.actor import Host
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise, rejected
 
-RECEIVE_RECORDS_MAX = 500
-"""Maximum records per receive request, so that their metadata fits in a frame header."""
 RECEIVE_BYTES = 1 << 20
 """A receive request takes no further record once it has this many bytes."""
 RETRY_MS = 10
@@ -41,55 +41,24 @@ RETRY_MS = 10
 _LAST_ATTEMPT = 1 << 32
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiveOptions:
-    """Options that a gateway passes to `Receiver.receive`."""
-
-    request_id: str
-    """Unique among all clients. A retry with the same id gets the same records, while they are still leased."""
-    attempt: int
-    """Higher for each retry. An attempt replaces earlier ones that are still waiting."""
-    max_records: int
-    lease_ms: int
-    """Lease duration, or 0 for the queue's default."""
-    wait_ms: int
-    client: str
-    hold: bool = False
-    """Whether the leases have no deadline. The caller must settle them all, unless its node stops first."""
-    whole_groups: bool = False
-    """Whether the request may lease several records of one message group."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReceivedRecords:
-    """The result of a receive request."""
-
-    topic_id: int
-    runs: dict[int, list[LeasedRun]]
-    """Leased records by partition. Empty if none arrived in time."""
-    attributes: Mapping[str, Any]
-    """The `attributes` setting of the queue."""
-    ready: int
-    """The number of records that are left and not leased."""
-    settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
-    """Settles records of this queue like `Attachment.settle_until_applied`."""
-    times: Mapping[int, Sequence[LeaseTimes]] = field(default_factory=dict)
-    """By partition, one for each of its runs."""
-
-
 class Receiver(BrokerService):
     """Leases and settles records without an attachment (`Broker.receiver`)."""
 
-    def __init__(self, context: BrokerContext, consumers: ConsumerService) -> None:
+    def __init__(self, context: BrokerContext, consumers: ConsumerService, host: Host) -> None:
         super().__init__(context)
         self._consumers = consumers
+        self._merger = RequestMerger(host, self._receive, self._settle)
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         """Lease records of a queue (subscription "") or shared subscription, waiting for the first.
 
         If the promise is abandoned, the records are requeued without counting the delivery.
         """
+        if options.mergeable:
+            return self._merger.receive(name, subscription, options)
+        return self._receive(name, subscription, options)
 
+    def _receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         def start() -> Promise[ReceivedRecords]:
             try:
                 check_features(LEVEL_6, self._catalogue.features)
@@ -140,10 +109,20 @@ class Receiver(BrokerService):
 
         Two extra actions apply to records that were delivered, even if their lease has ended: "delete"
         acknowledges them, and "hide" leases them for `span_ms`, or requeues them for 0.
+        The deletes of one turn share a command and its result.
 
         `source` is the (cluster id, topic id) that the records came from. Rejects with BadRequest if that is not
         `name`, since every topic issues the same lease ids.
         """
+        target = name, subscription, source, partition
+        if action == "delete":
+            return self._merger.delete(target, items)
+        return self._settle(target, items, action, span_ms, text)
+
+    def _settle(
+        self, target: Target, items: Sequence[Item], action: str = "delete", span_ms: int = 0, text: str = ""
+    ) -> Promise[Settled]:
+        name, subscription, source, partition = target
         try:
             check_features(LEVEL_6, self._catalogue.features)
             if action == "hide" and self._catalogue.features < LEVEL_7:
@@ -203,22 +182,28 @@ class _Request:
         # The RPCs hold this function, so a method would form a reference cycle.
         self._wait_left_ms = partial(_left_ms, clock, clock.monotonic_ns() + options.wait_ms * NS_PER_MS)
         self._runs: dict[int, list[LeasedRun]] = {}
-        self._times: dict[int, Sequence[LeaseTimes]] = {}
+        self._times: dict[int, list[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
         self._abandoned = False
 
     def run_on_one_partition(self) -> Promise[ReceivedRecords]:
         """Like `run`, without the cost of a task."""
+        promise: Promise[ReceivedRecords] = Promise()
 
-        def received(result: ReceiveResult) -> ReceivedRecords:
-            self._keep(0, result)
-            return self._result()
+        def on_result(call: Promise[ReceiveResult]) -> None:
+            if call.error is not None:
+                self._on_failure()
+                promise.reject(call.error)
+            else:
+                self._keep(0, call.result())
+                promise.resolve(self._result())
 
         self._asked[0] = None
-        call = self._call(0, min(self._options.max_records, RECEIVE_RECORDS_MAX), RECEIVE_BYTES, wait=True)
-        call.then(lambda _: self._on_failure() if call.error is not None else None)
-        return call.map(received)
+        self._call(0, min(self._options.max_records, RECEIVE_RECORDS_MAX), RECEIVE_BYTES, wait=True).then(
+            on_result
+        )
+        return promise
 
     async def run(self) -> ReceivedRecords:
         try:
@@ -241,7 +226,7 @@ class _Request:
 
     def _result(self) -> ReceivedRecords:
         attributes = dict(self._topic.settings.attributes or {})
-        ready = sum(call.value.ready for call in self._calls.values() if call.value is not None)
+        ready = sum([call.value.ready for call in self._calls.values() if call.value is not None])
         settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
         return ReceivedRecords(self._topic.topic_id, self._runs, attributes, ready, settle, self._times)
 
@@ -295,7 +280,7 @@ class _Request:
 
     def _keep(self, partition: int, result: ReceiveResult) -> None:
         if result.runs:
-            self._runs[partition], self._times[partition] = result.runs, result.times
+            self._runs[partition], self._times[partition] = result.runs, list(result.times)
 
     def _room(self) -> tuple[int, int]:
         """Return how many more (records, bytes) the request may lease."""

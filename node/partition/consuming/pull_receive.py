@@ -227,8 +227,15 @@ class ReceiveHandler:
 
     def _deliver(self, owner: str, runs: list[LeasedRun]) -> None:
         """Find the request by its owner, because a consumer that referred to it would form a reference cycle."""
-        self._wake(owner)
-        self._waiting[owner].collect(runs)
+        self._unpark(owner)
+        waiting = self._waiting[owner]
+        waiting.collect(runs)
+        is_complete = not (waiting.consumer.reserved or self._dispatcher.is_reading_for(owner))
+        if runs and is_complete and not waiting.request.promise.abandoned:
+            self._finish(waiting)
+            if not (self._parked or self._proposals.commands):
+                return
+        self._schedule_turn()
 
     def _on_closed(self, request: Receive, error: PlaitError) -> None:
         self._parked.pop(request.owner)

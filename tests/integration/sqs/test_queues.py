@@ -109,6 +109,20 @@ def test_a_deleted_queue_is_missing_and_its_name_is_free(sqs, name, url):
     assert "Tags" not in sqs.list_queue_tags(QueueUrl=url)
 
 
+def test_messages_follow_a_queue_that_is_changed_or_created_again(sqs, name, url):
+    body = "x" * 2_000
+    sqs.send_message(QueueUrl=url, MessageBody=body)
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"MaximumMessageSize": "1024"})
+    with pytest.raises(sqs.exceptions.ClientError, match="shorter than 1024"):
+        sqs.send_message(QueueUrl=url, MessageBody=body)
+    sqs.delete_queue(QueueUrl=url)
+    with pytest.raises(sqs.exceptions.QueueDoesNotExist):
+        sqs.receive_message(QueueUrl=url)
+    sqs.create_queue(QueueName=name)
+    sqs.send_message(QueueUrl=url, MessageBody=body)
+    assert len(sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10)["Messages"]) == 1
+
+
 def test_listing_pages_by_name(sqs, name):
     assert "QueueUrls" not in sqs.list_queues(QueueNamePrefix=name)
     urls = sorted(sqs.create_queue(QueueName=name + suffix)["QueueUrl"] for suffix in "cab")

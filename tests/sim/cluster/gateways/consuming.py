@@ -13,7 +13,7 @@ from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import DEDUP_WINDOW_MS_DEFAULT
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.consumers import ConsumerOptions
-from node.broker.consume.receiver import ReceiveOptions
+from node.broker.consume.receive_types import ReceiveOptions
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.dispatch.consumer import NOTHING_DELIVERED, LeasedRun
 from plait.wire.batch.builder import Headers

@@ -1,0 +1,131 @@
+"""Merges the receives and deletes that arrive in one turn, so that they share one RPC and one command.
+
+A merged receive never waits. The requests that it leaves without records then poll on their own, so a long poll
+has its own owner, deadline and cancellation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from node.broker.consume.receive_types import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
+from node.delivery.subscription import Settled
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
+
+MERGED_DELETES_MAX = 200
+"""Maximum requests in one delete command."""
+
+Item = tuple[int, int, int]
+"""(lease id, first offset, last offset)"""
+Target = tuple[str, str, tuple[str, int], int]
+"""The name, subscription, source and partition of `Receiver.settle`."""
+_Receive = tuple[ReceiveOptions, Promise[ReceivedRecords]]
+_Delete = tuple[Sequence[Item], Promise[Settled]]
+
+
+class RequestMerger(Actor):
+    """Holds requests until the node's actors run, which is after the turn has read all input."""
+
+    __slots__ = ("_delete", "_deletes", "_receive", "_receives")
+
+    def __init__(
+        self,
+        host: Host,
+        receive: Callable[[str, str, ReceiveOptions], Promise[ReceivedRecords]],
+        delete: Callable[[Target, Sequence[Item]], Promise[Settled]],
+    ) -> None:
+        super().__init__(host, "request merger")
+        self._receive = receive
+        self._delete = delete
+        self._receives: dict[tuple[str, str, int, int], list[_Receive]] = {}
+        self._deletes: dict[Target, list[_Delete]] = {}
+
+    def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
+        promise: Promise[ReceivedRecords] = Promise()
+        key = name, subscription, options.max_records, options.lease_ms
+        self._receives.setdefault(key, []).append((options, promise))
+        if not self._scheduled:
+            self.post(None)
+        return promise
+
+    def delete(self, target: Target, items: Sequence[Item]) -> Promise[Settled]:
+        """The result is that of the whole command. The delete goes ahead even if its caller leaves."""
+        promise: Promise[Settled] = Promise()
+        self._deletes.setdefault(target, []).append((items, promise))
+        if not self._scheduled:
+            self.post(None)
+        return promise
+
+    def handle(self, messages: list[Any]) -> None:
+        deletes, receives, self._deletes, self._receives = self._deletes, self._receives, {}, {}
+        for target, waiting in deletes.items():
+            for at in range(0, len(waiting), MERGED_DELETES_MAX):
+                part = waiting[at : at + MERGED_DELETES_MAX]
+                self._delete(target, _joined(part)).then(partial(_complete_all, part))
+        for (name, subscription, max_records, _), requests in receives.items():
+            step = max(1, RECEIVE_RECORDS_MAX // max_records)
+            for at in range(0, len(requests), step):
+                self._receive_together(name, subscription, requests[at : at + step])
+
+    def _receive_together(self, name: str, subscription: str, requests: list[_Receive]) -> None:
+        first, promise = requests[0]
+        if len(requests) == 1:
+            self._receive_alone(name, subscription, first, promise)
+            return
+        records = first.max_records * len(requests)
+        merged = replace(first, request_id=f"{first.request_id}+", max_records=records, wait_ms=0)
+        distribute = partial(self._distribute, name, subscription, requests, self.host.clock.monotonic_ns())
+        self._receive(name, subscription, merged).then(distribute)
+
+    def _receive_alone(
+        self, name: str, subscription: str, options: ReceiveOptions, promise: Promise[ReceivedRecords]
+    ) -> None:
+        if not promise.abandoned:
+            own = self._receive(name, subscription, options)
+            promise.when_abandoned(own.abandon)
+            own.then(promise.complete_from)
+
+    def _distribute(
+        self,
+        name: str,
+        subscription: str,
+        requests: list[_Receive],
+        started_ns: int,
+        done: Promise[ReceivedRecords],
+    ) -> None:
+        """Divide the records evenly among the callers that are left, and requeue the rest without counting."""
+        if (received := done.value) is None:
+            _complete_all(requests, done)
+            return
+        waiting = [request for request in requests if not request[1].abandoned]
+        waited_ms = (self.host.clock.monotonic_ns() - started_ns) // NS_PER_MS
+        *shares, rest = received.split(len(waiting), requests[0][0].max_records)
+        rest.release()
+        for (options, promise), share in zip(waiting, shares, strict=True):
+            if not share.runs:
+                wait_ms = max(0, options.wait_ms - waited_ms)
+                self._receive_alone(name, subscription, replace(options, wait_ms=wait_ms), promise)
+            elif promise.abandoned:  # by the callback of an earlier share
+                share.release()
+            else:
+                promise.resolve(share)
+
+
+def _joined(deletes: list[_Delete]) -> list[Item]:
+    """Join the adjacent ranges of each lease, since the cost of a command grows with its ranges."""
+    joined: list[Item] = []
+    for lease_id, first, last in sorted([item for items, _ in deletes for item in items]):
+        if joined and (before := joined[-1])[0] == lease_id and before[2] + 1 == first:
+            first = joined.pop()[1]
+        joined.append((lease_id, first, last))
+    return joined
+
+
+def _complete_all(requests: Sequence[tuple[object, Promise[Any]]], done: Promise[Any]) -> None:
+    for _, promise in requests:
+        promise.complete_from(done)
