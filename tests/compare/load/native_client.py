@@ -26,7 +26,7 @@ class Client:
         if style == "worker":
             worker = plait.Worker()
 
-            @worker.queue(name)
+            @worker.queue(name, concurrency=prefetch)
             async def handle(body: bytes):
                 on_acked(body)
 
