@@ -110,6 +110,8 @@ class PartitionAdmission:
         """Return when `tick` is next due: 0 for immediately, or None if no tick is needed."""
         if self._shed:
             return 0
+        if not self._waiters.waiting_bytes:
+            return None
         first = self._waiters.next_deadline_ns()
         if first is None or self._retry_ns is None:
             return first
@@ -138,7 +140,7 @@ class PartitionAdmission:
         assert records > 0, "a publish without records"
         assert size_bytes > 0, "a publish without bytes"
         blocked = self._blocked(now_ns, records, size_bytes, backlog)
-        if blocked is None and not len(self._waiters):
+        if blocked is None and not self._waiters.waiting_bytes:
             return self._admit(now_ns, records, size_bytes, backlog)
         reason = blocked or self._reason
         if max_wait_ms <= 0 or self._never_waits(reason):
@@ -280,7 +282,7 @@ class PartitionAdmission:
         """Return the limit that blocks a publish, ignoring queue order, or None if the publish fits."""
         if reason := self._scarce_resource(backlog):
             return reason
-        if self._rate_wait_ns(now_ns) > 0:
+        if (self._records_bucket or self._bytes_bucket) and self._rate_wait_ns(now_ns) > 0:
             return "rate"
         if self.limits_backlog and not self.limits.evicts and self._excess(records, size_bytes, backlog) != (0, 0):
             return "backlog"

@@ -31,7 +31,7 @@ from node.partition.consuming.subscription_sync import SubscriptionSync
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letters.movers import Movers
-from node.partition.leader import PartitionLeader
+from node.partition.leader import PROPOSING_MESSAGES, PartitionLeader
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.log_clock import LogClock
 from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
@@ -196,23 +196,25 @@ class Partition(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Pass the messages to the leader. A follower serves the fetches it can and rejects all other requests."""
         now_ns = self._context.clock.monotonic_ns()
-        if self.leader is not None and self.failure is None and self._may_have_wrong_time(now_ns):
-            self._correction_index = correct_time(self, self._context, now_ns)
+        log_time_ms = 0
+        if self.leader is not None and self.failure is None:
+            wall_ms = self._context.clock.wall_ms()
+            log_time_ms = self.log_clock.log_time_ms(now_ns, wall_ms, self.state.log_time_ms)
+            if self.state.rewound is not None or abs(log_time_ms - wall_ms) > STEP_MS:
+                self._correction_index = correct_time(self, self._context, now_ns)
+                log_time_ms = self.log_time_ms(now_ns)
         if self.failure is not None or self.leader is None:
             reject_all(self._serve_follower_reads(messages, now_ns), self.refusal())
             self._follower_housekeeping(now_ns)
             return
         try:
-            self.leader.handle(messages, now_ns)
+            self.leader.handle(messages, now_ns, log_time_ms)
         except Exception:  # the host fences the replica, but cannot reject requests that have left the mailbox
             reject_all(
                 messages,
                 InternalError(f"internal error in {self.name}; the request may or may not have been applied"),
             )
             raise
-
-    def _may_have_wrong_time(self, now_ns: int) -> bool:
-        return self.state.rewound is not None or abs(self.log_time_ms(now_ns) - self.wall_ms()) > STEP_MS
 
     @property
     def holds_leases(self) -> bool:
@@ -323,12 +325,13 @@ class Partition(Actor):
             self.importer.decode_ahead()
         if self.state.discards.unreported:
             self.report_discards()
-        has_new_records = (self.state.last_stable_offset, self.state.next_offset) != before
+        has_new_records = self.state.next_offset != before[1] or self.state.last_stable_offset != before[0]
         if leader is not None:
             leader.proposals.notify(completed)
             if self.failure is None and self.leader is leader:  # a finished import replaces the leader
                 leader.after_apply(has_new_records)
-                if self.publishes.length.must_evict(self.publishes.leasable_next):
+                length = self.publishes.length
+                if length.limit is not None and length.must_evict(self.publishes.leasable_next):
                     self.schedule_turn()
                 return
         if is_corrected:
@@ -417,9 +420,9 @@ class Partition(Actor):
         return self._context.clock.wall_ms()
 
     def schedule_turn(self) -> None:
-        """Make sure that `handle` runs soon, even if no request arrives."""
-        if not self._scheduled:
-            self.post(Poll())
+        """Make sure that `handle` runs soon and reviews every deadline, even if no request arrives."""
+        if not self._mailbox or type(self._mailbox[-1]) in PROPOSING_MESSAGES:
+            self._poll()
 
     def _poll(self) -> None:
         self.post(Poll(), always=True)

@@ -56,6 +56,9 @@ from replication.group.driver import Group
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise
 
+PROPOSING_MESSAGES = (Publish, Submit)
+"""These move no deadline of the replicated state until their entries are applied."""
+
 
 class LeaderReplica(Protocol):
     """The parts of `Partition` that `PartitionLeader` uses. Unlike the leader object, they outlive a Raft term."""
@@ -180,11 +183,18 @@ class PartitionLeader:
         if replica.cleaner is not None:
             replica.cleaner.set_term(term)
 
-    def handle(self, messages: list[Any], now_ns: int) -> None:
+    def handle(self, messages: list[Any], now_ns: int, log_time_ms: int) -> None:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
-        self._publishes.log_time_ms = self._replica.log_time_ms(now_ns)
+        self._publishes.log_time_ms = log_time_ms
+        only_proposes = True
         for message in messages:
-            self._handle_message(message, now_ns)
+            if type(message) is Publish:
+                self._publishes.offer(message, now_ns)
+            elif type(message) is Submit:
+                self._submit(message)
+            else:
+                only_proposes = False
+                self._handle_message(message, now_ns)
         if (receives := self._receives) is not None:
             receives.offer_credit()
         has_more = self._grant()
@@ -192,7 +202,7 @@ class PartitionLeader:
             receives.respond(self._publishes.log_time_ms)
         if self.proposals.flush(self._replica.group) and has_more:
             self._replica.schedule_turn()
-        self.set_alarm(now_ns)
+        self.set_alarm(now_ns, only_requests=only_proposes)
 
     def after_apply(self, has_new_records: bool) -> None:
         """Resume the fetches, publishes, deliveries and background tasks that applied entries may unblock."""
@@ -212,10 +222,6 @@ class PartitionLeader:
 
     def _handle_message(self, message: Any, now_ns: int) -> None:
         match message:
-            case Publish():
-                self._publishes.offer(message, now_ns)
-            case Submit():
-                self._submit(message)
             case Poll():
                 self._dispatcher.resume()
             case Fetch():
@@ -415,23 +421,26 @@ class PartitionLeader:
     def _request_housekeeping(self) -> None:
         self._retention.release_pending = True
 
-    def set_alarm(self, now_ns: int) -> None:
-        """Set the partition's alarm to the leader's earliest deadline."""
+    def set_alarm(self, now_ns: int, only_requests: bool = False) -> None:
+        """Set the partition's alarm to the leader's earliest deadline. It is never postponed.
+
+        `only_requests` leaves out the deadlines that PROPOSING_MESSAGES cannot have changed.
+        """
         deadlines = [
-            self._fetches.next_deadline_ns,
             self._replica.admission.next_deadline_ns(),
-            self._next_housekeeping_ns(),
-            self._aging_ns(self._queue_retention.next_ms()),
             self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
         ]
-        for due_ms in (
-            self._lifecycle.next_ms(),
+        deadlines_ms = [
             self._dispatcher.soft.due_ms,
             self._dispatcher.retry_ms,
             self._receives.next_ms if self._receives is not None else None,
-            self._orphans.next_ms,
-            *self._expiry.deadlines_ms(),
-        ):
+        ]
+        if not only_requests:
+            deadlines += self._fetches.next_deadline_ns, self._next_housekeeping_ns()
+            if (aged_ms := self._queue_retention.next_ms()) is not None:
+                deadlines.append(self._aging_ns(aged_ms))
+            deadlines_ms += self._lifecycle.next_ms(), self._orphans.next_ms, *self._expiry.deadlines_ms()
+        for due_ms in deadlines_ms:
             if due_ms is not None:
                 deadlines.append(self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS)
         self._replica.advance_alarm(deadlines, now_ns)

@@ -311,8 +311,8 @@ class PublishHandler:
         return Backlog(self._state.backlog_records(), self._state.backlog_bytes())
 
     def _awaits_import(self) -> bool:
-        """Return whether a running restore may still import this partition, which must then be empty."""
-        return not self.proposed_next and not self._state.imported.export_id and self.cluster_is_restoring()
+        """Return whether a running restore may still import this empty partition."""
+        return not self._state.imported.export_id and self.cluster_is_restoring()
 
     def _handle_forwarded_retry(self, publish: Publish) -> bool:
         """Give a forwarded retry the result of the original request. Return False if `publish` is not a retry."""
@@ -383,7 +383,7 @@ class PublishHandler:
         if waited and publish.after and not self._follows_accepted(publish):
             self.on_failed(publish, behind_refused_error(), now_ns)
             return
-        if self.is_importing or self._awaits_import():
+        if self.is_importing or (not self.proposed_next and self._awaits_import()):
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return
@@ -596,8 +596,7 @@ class PublishHandler:
             promise.reject(error)
 
     def _forget(self, publish: Publish) -> None:
-        key = _key(publish.header)
-        if self._in_flight.get(key) is publish:
+        if self._in_flight and self._in_flight.get(key := _key(publish.header)) is publish:
             del self._in_flight[key]
         if self._by_forward_id.get(publish.origin) is publish:
             del self._by_forward_id[publish.origin]

@@ -205,8 +205,12 @@ class PublishQueue(Actor):
         else:
             self._number += 1
             pending.number = self._number
-            self._pending[pending.number] = self._waiting[pending.number] = pending
-            self._pump()
+            self._pending[pending.number] = pending
+            if len(self._pending) == 1 and self._target == self._forwarder.node_id and pending.after is None:
+                self._send(pending)  # nothing is in flight, so nothing can hold it back
+            else:
+                self._waiting[pending.number] = pending
+                self._pump()
 
     def client_gone(self, client: str) -> None:
         """Abandon a disconnected client's publishes.
@@ -506,6 +510,7 @@ class PublishForwarder:
         self.pressure = pressure
         self.features = features
         self.node_id = leaders.node_id
+        self.now_ns = host.clock.monotonic_ns
         self._queues: dict[int, PublishQueue] = {}
         self._windows: dict[int, PeerWindow] = {}
 
@@ -563,9 +568,6 @@ class PublishForwarder:
     def remote_client_id(self, client: str) -> str:
         """Return the id by which remote leaders know a client of this node."""
         return remote_client_id(self.node_id, self.incarnation & 0xFFFFFFFF, client)
-
-    def now_ns(self) -> int:
-        return self.host.clock.monotonic_ns()
 
 
 def can_resend(error: PlaitError) -> bool:

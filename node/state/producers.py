@@ -250,7 +250,8 @@ class SpeculativeProducers:
 
     def find(self, header: Sequenced) -> Duplicate | InFlight | None:
         """Look up a batch among the stored and proposed ones, without checking the sequence order."""
-        self.drop_applied()
+        if self._order:
+            self.drop_applied()
         producer_id, epoch, first = header.producer_id, header.producer_epoch, header.base_sequence
         last = last_sequence(first, header.count)
         proposed = self._proposed.get(producer_id)
@@ -262,7 +263,8 @@ class SpeculativeProducers:
 
     def check(self, header: Sequenced) -> New | Duplicate | InFlight:
         """Classify a batch as new, duplicate or in flight. Raises ProducerFenced or SequenceOutOfOrder."""
-        self.drop_applied()
+        if self._order:
+            self.drop_applied()
         producer_id = header.producer_id
         proposed = self._proposed.get(producer_id)
         if proposed is not None:

@@ -496,7 +496,10 @@ class Group(Actor):
             # A truncation may have removed the damaged entries.
             if self.core.damaged and self._log.damage is None and not self._needs_snapshot:
                 self.core.repaired(self.host.clock.monotonic_ns())
-            self._process_output()
+            if self.core.role is Role.LEADER and self.core.commit > self.applied_index:
+                self.post(_POLL, always=True)  # `handle` also takes the output, in this turn
+            else:
+                self._process_output()
 
     def _process_output(self) -> None:
         """Process the Raft core's output. Work that could re-enter the caller is deferred to the mailbox."""

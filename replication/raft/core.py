@@ -456,7 +456,7 @@ class RaftCore:
 
     def take(self) -> Output:
         """Return and reset the work accumulated for the caller, such as messages to send and the commit index."""
-        if self.role is Role.LEADER:
+        if self.role is Role.LEADER and (self.dirty or self.reads.queued):
             leader.flush(self)
         output, self._output = self._output, Output()
         output.commit = self.commit

@@ -194,7 +194,7 @@ def on_heartbeat_response(core: RaftCore, now_ns: int, response: HeartbeatRespon
 
 def flush(core: RaftCore) -> None:
     """Send pending entries to followers, plus heartbeats if queued reads need leadership confirmed."""
-    if core.reads.has_queued and core.commit >= core.first_of_term:
+    if core.reads.queued and core.commit >= core.first_of_term:
         core.reads.begin(core.commit)
         for progress in core.progress.values():
             _send_heartbeat(core, progress)

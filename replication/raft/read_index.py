@@ -8,34 +8,30 @@ from __future__ import annotations
 
 
 class PendingReads:
-    __slots__ = ("_asked", "_rounds", "_tickets", "round")
+    __slots__ = ("_rounds", "_tickets", "queued", "round")
 
     def __init__(self) -> None:
         self.round = 0
         """Number of the latest heartbeat round sent to confirm leadership for a batch of reads."""
         self._tickets = 0
-        self._asked: list[int] = []
+        self.queued: list[int] = []
+        """The reads that still need heartbeats sent to confirm leadership for them."""
         self._rounds: list[tuple[int, int, list[int]]] = []  # (round, index, tickets)
 
     def __len__(self) -> int:
-        return len(self._asked) + sum(len(tickets) for _, _, tickets in self._rounds)
-
-    @property
-    def has_queued(self) -> bool:
-        """Whether any reads still need heartbeats sent to confirm leadership for them."""
-        return bool(self._asked)
+        return len(self.queued) + sum(len(tickets) for _, _, tickets in self._rounds)
 
     def add(self) -> int:
         """Queue a read and return an id that `confirmed` or `drop` later reports."""
         self._tickets += 1
-        self._asked.append(self._tickets)
+        self.queued.append(self._tickets)
         return self._tickets
 
     def begin(self, index: int) -> None:
         """Batch the queued reads under a new heartbeat round number, to be served at commit index `index`."""
         self.round += 1
-        self._rounds.append((self.round, index, self._asked))
-        self._asked = []
+        self._rounds.append((self.round, index, self.queued))
+        self.queued = []
 
     def confirmed(self, round_: int) -> list[tuple[int, int]]:
         """Remove and return (read id, commit index) of the reads in heartbeat rounds up to `round_`."""
@@ -47,7 +43,7 @@ class PendingReads:
 
     def drop(self) -> list[int]:
         """Remove all pending reads and return their ids."""
-        lost = [ticket for _, _, tickets in self._rounds for ticket in tickets] + self._asked
+        lost = [ticket for _, _, tickets in self._rounds for ticket in tickets] + self.queued
         self._rounds.clear()
-        self._asked = []
+        self.queued = []
         return lost

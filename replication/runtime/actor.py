@@ -168,7 +168,11 @@ class Host:
             count = min(len(ready), budget)
             budget -= count
             for _ in range(count):
-                self._drain(ready.popleft())
+                actor = ready.popleft()
+                try:
+                    actor.drain()
+                except Exception as error:  # one actor's failure must not stop the others
+                    self.report_failure(actor, error)
             if ready and (not budget or self.clock.monotonic_ns() > until_ns):
                 self._wake.set()
                 return
@@ -192,12 +196,6 @@ class Host:
                 del self._alarm_of[actor]
                 actor.alarm_ns = None
                 actor.post(message, always=True)
-
-    def _drain(self, actor: Actor) -> None:
-        try:
-            actor.drain()
-        except Exception as error:  # one actor's failure must not stop the others
-            self.report_failure(actor, error)
 
     def report_failure(self, actor: Actor, error: Exception) -> None:
         """Log an actor's unexpected exception and report it to the supervisor."""

@@ -77,12 +77,12 @@ class Promise(Generic[T]):
 
         Exceptions from the callback are logged and do not reach the code that completed the promise.
         """
-        if self.done:
-            self._call(callback)
-        elif self._callbacks is None:
+        if self._callbacks is None:
             self._callbacks = [callback]
         else:
             self._callbacks.append(callback)
+        if self.done:
+            self._finish()
 
     def map(self, transform: Callable[[T], U]) -> Promise[U]:
         """Return a promise of `transform(value)`. An error passes through, and abandoning it abandons this one."""
@@ -163,13 +163,10 @@ class Promise(Generic[T]):
         self._on_abandoned = None
         if callbacks is not None:
             for callback in callbacks:
-                self._call(callback)
-
-    def _call(self, callback: Callable[[Promise[T]], None]) -> None:
-        try:
-            callback(self)
-        except Exception as error:  # a bug in the callback must not crash the code that completes the promise
-            _logger.error("answer not taken", exc_info=error)
+                try:
+                    callback(self)
+                except Exception as error:  # a bug in it must not crash the code that completes the promise
+                    _logger.error("answer not taken", exc_info=error)
 
 
 @types.coroutine

@@ -9,7 +9,7 @@ import secrets
 import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Any, TypeVar, cast
 
 import trio
@@ -36,8 +36,7 @@ CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class RealClock(Clock):
-    def monotonic_ns(self) -> int:
-        return time.clock_gettime_ns(CLOCK_ID)
+    monotonic_ns = staticmethod(partial(time.clock_gettime_ns, CLOCK_ID))  # a request reads it about 20 times
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000

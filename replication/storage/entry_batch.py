@@ -67,4 +67,7 @@ def _encode(group: int, entries: Sequence[Entry]) -> EncodedEntries:
 
 
 def _sum(entries: Sequence[Entry]) -> int:
-    return sum([len(entry.payload) for entry in entries])
+    size_bytes = 0
+    for entry in entries:
+        size_bytes += len(entry.payload)
+    return size_bytes

@@ -304,7 +304,9 @@ class Wal:
 
     def _rotation_due(self) -> bool:
         """Return whether a rotation was requested and a spare file is ready for it."""
-        return self._rotate_from >= self.number and self._position > FIRST_BLOCK and self._spare is not None
+        return (
+            self._rotate_from >= self._header.number and self._position > FIRST_BLOCK and self._spare is not None
+        )
 
     def _next_batch(self) -> list[Append] | None:
         """Dequeue at least one append for the next block, or return None if the file is full."""
@@ -327,7 +329,11 @@ class Wal:
         return batch
 
     def _echo_bytes(self) -> int:
-        return sum(8 * (len(groups) + 1) for groups in self._echo if groups is not None)
+        size_bytes = 0
+        for groups in self._echo:
+            if groups is not None:
+                size_bytes += 8 * (len(groups) + 1)
+        return size_bytes
 
     def _start_write(self) -> bool:
         """Start writing the next block. Return False if the file must be rotated first."""
@@ -336,7 +342,9 @@ class Wal:
             return False
         groups = self._assign_file(batch)
         self._writing = True
-        table = [row for item in batch for row in item.table]
+        table: list[bytes] = []
+        for item in batch:
+            table += item.table
         if table:
             header, write = self._prepare_block(batch, table)
             brief = self.may_block_loop and header.payload_bytes < SMALL_BLOCK_BYTES
@@ -376,13 +384,15 @@ class Wal:
         """Tell each log in the batch which WAL file its entries go to, and return the logs' group ids."""
         number = self._header.number
         groups: dict[int, None] = {}
+        removed: set[int] = set()
         for item in batch:
             log = item.log
             if log is not None:
                 log.assign_file(number, item.last_index)
                 groups[log.group] = None
-        if any(item.deletes for item in batch):
-            removed = {item.log.group for item in batch if item.deletes and item.log is not None}
+                if item.deletes:
+                    removed.add(log.group)
+        if removed:
             return tuple(group | ECHO_DELETED if group in removed else group for group in groups)
         return tuple(groups)
 
@@ -490,7 +500,7 @@ class Wal:
     def _advance(self, header: BlockHeader, groups: tuple[int, ...]) -> None:
         """Advance the write position and sequence number past a block."""
         self._position = header.end
-        self._size_bytes = max(self._size_bytes, header.end)
+        self._size_bytes = max(self._size_bytes, self._position)
         self._seq = header.seq
         self._entries += header.records
         self._echo = (groups, *self._echo)[:ECHO_BLOCKS]

@@ -17,7 +17,7 @@ def open_channel(cluster):
         yield connection.channel()
 
 
-@request_path(calls_max=480)
+@request_path(calls_max=375)
 def amqp_publish(cluster):
     with open_channel(cluster) as channel:
         channel.confirm_delivery()
@@ -25,7 +25,7 @@ def amqp_publish(cluster):
         yield repeat(20, partial(channel.basic_publish, "", "amqp-publish", BODY))
 
 
-@request_path(calls_max=920)
+@request_path(calls_max=780)
 def amqp_publish_deliver_ack(cluster):
     with open_channel(cluster) as channel:
         channel.confirm_delivery()
@@ -58,19 +58,19 @@ def _request_and_reply(cluster, name, reply_queue):
         yield repeat(20, request)
 
 
-@request_path(calls_max=2250)
+@request_path(calls_max=1850)
 def amqp_reply_queue(cluster):
     yield from _request_and_reply(
         cluster, "amqp-requests", lambda channel: channel.queue_declare("", exclusive=True).method.queue
     )
 
 
-@request_path(calls_max=1300)
+@request_path(calls_max=1050)
 def amqp_direct_reply(cluster):
     yield from _request_and_reply(cluster, "amqp-direct-requests", lambda _: DIRECT_REPLY_TO)
 
 
-@request_path(calls_max=370)
+@request_path(calls_max=280)
 def amqp_fanout_per_queue(cluster):
     queues = 20
     with open_channel(cluster) as channel:

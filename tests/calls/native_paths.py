@@ -22,23 +22,23 @@ def _publishers(cluster, names):
         yield lambda: len(cluster.at_once([partial(queue.publish, BODY) for queue in queues]))
 
 
-@request_path(calls_max=540)
+@request_path(calls_max=440)
 def native_single(cluster):
     with connect(cluster) as client:
         yield repeat(20, partial(client.queue("native-single").publish, BODY))
 
 
-@request_path(calls_max=275)
+@request_path(calls_max=255)
 def native_shared(cluster):
     yield from _publishers(cluster, ["native-shared"] * CONNECTIONS)
 
 
-@request_path(calls_max=475)
+@request_path(calls_max=390)
 def native_spread(cluster):
     yield from _publishers(cluster, [f"native-spread-{n}" for n in range(CONNECTIONS)])
 
 
-@request_path(calls_max=1300)
+@request_path(calls_max=1080)
 def native_publish_deliver_ack(cluster):
     with connect(cluster) as client, (queue := client.queue("native-ack")).consume() as consumer:
 

@@ -21,7 +21,7 @@ def _fill(client, key, entries):
     return pipeline.execute()
 
 
-@request_path(calls_max=64)
+@request_path(calls_max=59)
 def redis_xadd(cluster):
     with ExitStack() as stack:
         clients = [stack.enter_context(connect(cluster)) for _ in range(20)]
@@ -29,14 +29,14 @@ def redis_xadd(cluster):
         yield lambda: len(cluster.at_once([partial(each.xadd, "redis-xadd", FIELDS) for each in clients]))
 
 
-@request_path(calls_max=290)
+@request_path(calls_max=275)
 def redis_xrange(cluster):
     with connect(cluster) as client:
         middle = _fill(client, "redis-xrange", 2_000)[1_000]
         yield repeat(10, partial(client.xrange, "redis-xrange", middle, count=100))
 
 
-@request_path(calls_max=1260)
+@request_path(calls_max=1080)
 def redis_xreadgroup_xack(cluster):
     with connect(cluster) as client:
         _fill(client, "redis-group", 200)

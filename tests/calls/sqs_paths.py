@@ -38,11 +38,11 @@ def _round_trips(cluster, names):
         yield run_round
 
 
-@request_path(calls_max=435)
+@request_path(calls_max=405)
 def sqs_shared(cluster):
     yield from _round_trips(cluster, ["sqs-shared"] * 20)
 
 
-@request_path(calls_max=1620)
+@request_path(calls_max=1340)
 def sqs_spread(cluster):
     yield from _round_trips(cluster, [f"sqs-spread-{n}" for n in range(10)])

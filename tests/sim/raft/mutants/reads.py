@@ -29,7 +29,7 @@ MUTANTS = (
         (
             edit(
                 leader.flush,
-                ("if core.reads.has_queued and core.commit >= core.first_of_term:", "if core.reads.has_queued:"),
+                ("if core.reads.queued and core.commit >= core.first_of_term:", "if core.reads.queued:"),
             ),
         ),
     ),
@@ -41,8 +41,8 @@ MUTANTS = (
             edit(
                 PendingReads.add,
                 (
-                    "self._asked.append(self._tickets)",
-                    "(self._rounds[-1][2] if self._rounds else self._asked).append(self._tickets)",
+                    "self.queued.append(self._tickets)",
+                    "(self._rounds[-1][2] if self._rounds else self.queued).append(self._tickets)",
                 ),
             ),
         ),

@@ -95,7 +95,7 @@ class Node:
             self.queue.now_ms += 1_000
             self.queue.host._fire_alarms()
             while self.queue.host._ready:
-                self.queue.host._drain(self.queue.host._ready.popleft())
+                self.queue.host._ready.popleft().drain()
             self.queue.commit()
 
 

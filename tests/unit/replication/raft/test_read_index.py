@@ -20,7 +20,7 @@ def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
     reads.begin(index=5)
     second = reads.add()
     assert reads.confirmed(1) == [(first, 5)]
-    assert reads.has_queued
+    assert reads.queued
     reads.begin(index=9)
     assert reads.confirmed(1) == []
     assert reads.confirmed(2) == [(second, 9)]
