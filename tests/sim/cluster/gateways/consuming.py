@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -248,9 +249,10 @@ class Visibility(_Consuming):
             await broker.queues.forget_dedup_ids("work")
         lease_ms = random.choice((30, 300))
         request_id = f"{COUNTED_REQUEST}{random.getrandbits(64):x}"
-        options = ReceiveOptions(
-            request_id, 0, random.randint(1, 5), lease_ms, 200, client.name, False, self.is_fifo
-        )
+        limits = random.randint(1, 5), lease_ms, 200
+        options = ReceiveOptions(request_id, 0, *limits, client.name, False, self.is_fifo, not self.is_fifo)
+        if options.mergeable and random.random() < 0.5:  # shares the lease with a caller that leaves
+            broker.receiver.receive("work", "", replace(options, request_id=f"{request_id}.left")).abandon()
         received = await broker.receiver.receive("work", "", options).wait()
         settle = partial(broker.receiver.settle, "work", "", (broker.cluster_id, received.topic_id), 0)
         for item in self.items(received.runs.get(0, [])):
