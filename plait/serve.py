@@ -561,7 +561,7 @@ def _announce(settings: Settings, node: Node, addresses: Mapping[str, str], cons
     from plait.version import __version__
     from plait.wire.batch import checks
 
-    build = "pure Python" if checks.__file__.endswith(".py") else "compiled"
+    build = "compiled" if checks.IS_COMPILED else "pure Python"
     data = os.path.abspath(settings.data)
     cluster_id, node_id = node.broker.cluster_id, node.broker.node_id
     if settings.ready_file:

@@ -38,7 +38,7 @@ from node.records.delivery_options import (
 )
 from node.records.entries import KEEPS_SENDERS, KIND_BATCH, encode_batch
 from node.records.redis.stream_ids import ID_MAX
-from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
+from node.records.validation import INLINE_PARSE_RECORDS, check_keys
 from node.state.commands import queues
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
@@ -619,7 +619,7 @@ def _require_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
 
     Return None if the batch has too many records to check on the event loop. Raises PlaitError.
     """
-    if header.count > INLINE_VALIDATE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
+    if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
         return None
     check_keys(batch, header, max_decoded_bytes)
     return []

@@ -28,7 +28,7 @@ from plait.wire.batch import (
     checked_records,
     sections,
 )
-from plait.wire.batch.checks import BATCH_HEADERS_MAX, NO_KEY, TIMESTAMP_MS_MAX
+from plait.wire.batch.checks import BATCH_HEADERS_MAX, IS_COMPILED, NO_KEY, TIMESTAMP_MS_MAX
 from plait.wire.batch.compression import zstd_window_bytes
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
@@ -41,8 +41,10 @@ QUEUED_BYTES_MAX = 64 << 20
 """Maximum wire bytes queued for validation on one node. Further batches are refused."""
 RETRY_MS = 100
 """The retry delay suggested to a producer when the validation queue is full."""
-INLINE_VALIDATE_RECORDS = 1_000
-"""Maximum records in a batch validated on the event loop."""
+INLINE_PARSE_RECORDS = 1_000
+"""Maximum records in a batch whose keys or timestamps are checked on the event loop."""
+INLINE_VALIDATE_RECORDS = 10_000 if IS_COMPILED else INLINE_PARSE_RECORDS
+"""Maximum records in a batch validated on the event loop. Compiled, that takes about a millisecond."""
 INLINE_HEADERS_MAX = 5_000
 """Maximum headers in a batch validated on the event loop."""
 INLINE_LZ4_BYTES = 1 << 20
@@ -84,11 +86,12 @@ def check_batch(
     features: int,
     max_decoded_bytes: int,
     timestamps: range | None = None,
-) -> Buffer:
+) -> Buffer | None:
     """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
-    time rely on it. `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
+    time rely on it. Returns None if it needs a thread. `features` is the cluster's feature level. Raises
+    BatchInvalid or RecordTooLarge.
     """
     max_bytes = DECODED_BYTES_MAX if features >= LEVEL_7 else _older_limit(batch, header, limits, features)
     max_headers = BATCH_HEADERS_MAX
@@ -99,6 +102,8 @@ def check_batch(
     for body, section in sections(batch, header, max_bytes):
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
+            if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
+                return None
             _check_timestamps(checked_records(body, section), timestamps, first)
         first += section.count
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)

@@ -22,7 +22,7 @@ from replication.runtime.turn import Stage
 _logger = structlog.get_logger("plait.peers")
 
 T = TypeVar("T")
-SEND_BYTES = 256 * 1024
+SEND_BYTES = 1024 * 1024
 """Maximum bytes per socket write. The peer must accept each write within `stall_ms`."""
 HANDSHAKE_READ_BYTES = 4_096
 HOLD_NS = 2_000_000

@@ -12,7 +12,7 @@ from replication.runtime.poller import Poller
 
 READ_BYTES_MIN = 16 * 1024
 """Minimum size of a socket read. The size adapts to the connection's traffic."""
-READ_BYTES_MAX = 256 * 1024
+READ_BYTES_MAX = 1024 * 1024
 
 
 class PolledStream(Stream):

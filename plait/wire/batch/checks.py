@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from types import FunctionType
 from typing import Protocol
 
 from plait.wire import Buffer
@@ -32,6 +33,8 @@ TIMESTAMP_MS_MAX = (1 << 63) - 2
 
 NO_KEY = "has no key, and the topic is compacted by key"
 """Identifies the broker's error for a keyless record, which has no code of its own."""
+
+IS_COMPILED = not isinstance(read_varint, FunctionType)
 
 _NOT_STORED = "the batch was not stored"
 

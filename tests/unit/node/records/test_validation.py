@@ -8,9 +8,11 @@ import pytest
 import trio
 import trio.testing
 
+from cluster.model.features import FEATURES
 from node.records import validation
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, BatchValidator
+from plait.wire.batch import BatchBuilder, BatchLimits, read_header
 from plait.wire.errors import BadRequest, BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from replication.runtime.poller import Poller
 from replication.runtime.promise import Promise
@@ -99,3 +101,14 @@ async def test_shutdown_fails_queued_batches(nursery: trio.Nursery) -> None:
             harness.submit(name, needs_bytes=INLINE_BYTES_MAX + 1).then(lambda done: errors.append(done.error))
         node.cancel_scope.cancel()
     assert [type(error) for error in errors] == [Unavailable, Unavailable]
+
+
+def test_timestamps_of_many_records_are_checked_in_a_thread() -> None:
+    builder = BatchBuilder(5_000)
+    for _ in range(validation.INLINE_PARSE_RECORDS + 1):
+        builder.append(b"x", None, b"\0", 5_000)
+    batch = builder.build()
+    check = partial(validation.check_batch, batch, read_header(batch), BatchLimits(), FEATURES)
+    assert check(INLINE_BYTES_MAX) == batch
+    assert check(INLINE_BYTES_MAX, timestamps=range(1, 9_000)) is None
+    assert check(DECODED_BYTES_MAX, timestamps=range(1, 9_000)) == batch
