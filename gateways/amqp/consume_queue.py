@@ -142,8 +142,8 @@ class _Fetched:
         self.unacked = 0
         self.timeout_ms = timeout_ms
 
-    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None]:
-        return self._settle(partition, action, items)
+    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
+        return self._settle(partition, action, items) if items else None  # these acks are never delayed
 
 
 class Gets(ChannelState):

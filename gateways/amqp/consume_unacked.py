@@ -29,7 +29,10 @@ class Source(Protocol):
     """The consumer timeout, or 0 for none."""
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        """Apply "ack", "return" or "reject". A returned promise resolves once that has committed."""
+        """Apply "ack", "return" or "reject". A returned promise resolves once that has committed.
+
+        The leader may delay an "ack" (node/partition/consuming/ack_delay.py) until it gets one without items.
+        """
 
 
 Delivery = tuple[Source, int, int, int, int]
@@ -46,6 +49,7 @@ class Unacked:
         """In the order of delivery."""
         self._in_transaction: dict[int, Delivery] = {}
         self._unsent: dict[tuple[Source, int, str], list[Item]] = {}
+        self._delayed: dict[tuple[Source, int], None] = {}  # where acks in flight may be delayed
         self._settling: dict[Promise[None], None] = {}
         self._unsent_settled: Promise[None] | None = None
         self._timer = trio.CancelScope()
@@ -104,15 +108,17 @@ class Unacked:
         if unsent and self._unsent_settled is None:
             settled = self._unsent_settled = Promise()
             self._settling[settled] = None
-            settled.then(self._settling.pop)
+            settled.then(self._on_settled)
             if not self._env.turn.defer(Stage.ACTORS, partial(self._send, settled)):
                 self._send(settled)
 
     def in_flight(self) -> Promise[Any] | None:
+        self._hurry()
         return next(iter(self._settling), None)
 
     def settled(self) -> Promise[None]:
         """Return a promise that resolves when the settlements so far have committed."""
+        self._hurry()
         return all_of(self._settling)
 
     def close(self) -> list[Delivery]:
@@ -121,12 +127,29 @@ class Unacked:
         self.roll_back()
         return list(self.take(0, True).values())
 
+    def _on_settled(self, settled: Promise[None]) -> None:
+        del self._settling[settled]
+        if not self._settling:
+            self._delayed.clear()
+
+    def _hurry(self) -> None:
+        """End the delay of the acks so far, because the channel waits for them."""
+        if self._unsent_settled is not None:
+            self._send(self._unsent_settled)
+        while self._delayed:
+            (source, partition), _ = self._delayed.popitem()
+            source.settle(partition, "ack", ())
+
     def _send(self, settled: Promise[None]) -> None:
+        if settled is not self._unsent_settled:  # already sent
+            return
         unsent, self._unsent, self._unsent_settled = self._unsent, {}, None
         calls = []
         try:
             for (source, partition, action), items in unsent.items():
-                calls.append(source.settle(partition, action, items))
+                calls.append(call := source.settle(partition, action, items))
+                if call is not None and action == "ack":
+                    self._delayed[source, partition] = None
         except Exception as error:  # this runs at the end of a turn, which a gateway bug must not stop
             self._channel.fail(error)
         only = calls[0] if len(calls) == 1 else None

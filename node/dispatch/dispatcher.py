@@ -13,7 +13,7 @@ from typing import Any
 
 import structlog
 
-from node.delivery.lease_owners import is_node_owner
+from node.delivery.lease_owners import is_connection, is_node_owner
 from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant, LeasedRun
@@ -253,18 +253,21 @@ class Dispatcher:
                 self._choose_in_pool(pool, consumers, proposed_next, grant_max, available, grants)
         return grants
 
-    def anticipate_ack(self, subscription: str, items: Sequence[LeaseItem], waiter: Waiter) -> Waiter:
-        """Free an AMQP consumer's credit while its ACK is in flight, and return the waiter for that command.
-
-        The next lease then commits together with the ACK. Such a consumer acknowledges only its own records.
-        """
+    def holder_of(self, subscription: str, lease_id: int) -> Consumer | None:
+        """Return the attached consumer that holds a replicated lease, unless it is a receive request."""
         pool = self._pools.get(subscription)
-        if pool is None or not items or (lease := pool.shared.window.leases.by_id.get(items[0][0])) is None:
-            return waiter
-        consumer = pool.consumers.get(lease.consumer)
-        if consumer is None or not consumer.holds:
-            return waiter
-        records = sum([last - first + 1 for _, first, last in items])
+        if pool is None or (lease := pool.shared.window.leases.by_id.get(lease_id)) is None:
+            return None
+        return pool.consumers.get(lease.consumer) if is_connection(lease.consumer) else None
+
+    def anticipate_ack(self, consumer: Consumer, items: Sequence[LeaseItem], waiter: Waiter) -> Waiter:
+        """Free a consumer's credit while its ACK is in flight, and return the waiter for that command.
+
+        The next lease then commits together with the ACK. Leases that have ended free nothing.
+        """
+        shared = self._pools[consumer.subscription].shared
+        named = sum([min(last - first + 1, shared.held_records(lease_id)) for lease_id, first, last in items])
+        records = max(0, min(named, shared.leased_by(consumer.consumer_id) - consumer.acking))
         consumer.acking += records
 
         def on_result(result: Any) -> None:

@@ -12,10 +12,11 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import Settings
 from node.delivery.record_state import EXCUSED
-from node.delivery.subscription import SharedSubscription
+from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch.command_chunks import Waiter, ignore_result
 from node.dispatch.consumer import UNRANKED
 from node.dispatch.dispatcher import Dispatcher
+from node.partition.consuming.ack_delay import AckDelay
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.partition.consuming.lease_expiry import LeaseExpiry
 from node.partition.consuming.orphaned_leases import OrphanedLeases
@@ -91,6 +92,7 @@ class PartitionLeader:
     """Serves a partition's clients for one Raft term."""
 
     __slots__ = (
+        "_ack_delay",
         "_context",
         "_dispatcher",
         "_expiry",
@@ -136,6 +138,7 @@ class PartitionLeader:
         self._queue_retention = QueueRetention(state, self.proposals, self._settings)
         self._orphans = OrphanedLeases(state, context.is_up, context.has_exited)
         self._receives: ReceiveHandler | None = None  # created by the first pull receive
+        self._ack_delay = AckDelay()
 
     def _partition_count(self) -> int:
         return len(self._replica.topic.groups)
@@ -186,21 +189,26 @@ class PartitionLeader:
     def handle(self, messages: list[Any], now_ns: int, log_time_ms: int) -> None:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
         self._publishes.log_time_ms = log_time_ms
-        only_proposes = True
+        only_proposes, ack_delay = True, self._ack_delay
         for message in messages:
             if type(message) is Publish:
                 self._publishes.offer(message, now_ns)
+                ack_delay.on_publish(now_ns)
             elif type(message) is Submit:
-                self._submit(message)
+                self._submit(message, now_ns)
             else:
                 only_proposes = False
+                if ack_delay.acks and type(message) is not Poll:
+                    ack_delay.end()
                 self._handle_message(message, now_ns)
         if (receives := self._receives) is not None:
             receives.offer_credit()
         has_more = self._grant()
         if receives is not None:
             receives.respond(self._publishes.log_time_ms)
-        if self.proposals.flush(self._replica.group) and has_more:
+        queued = len(self.proposals.commands) + len(self._publishes.proposals)
+        is_delayed = ack_delay.acks > 0 and ack_delay.holds(queued, now_ns)
+        if not is_delayed and self.proposals.flush(self._replica.group) and has_more:
             self._replica.schedule_turn()
         self.set_alarm(now_ns, only_requests=only_proposes)
 
@@ -263,20 +271,40 @@ class PartitionLeader:
                 command = dead_letters.dead_lettered(QUEUE_SUBSCRIPTION, *message.moved)
                 self.proposals.add(command, message.promise.complete)
 
-    def _submit(self, message: Submit) -> None:
+    def _submit(self, message: Submit, now_ns: int) -> None:
         try:
             check_features(declaration_of(message.command).since, self._context.features())
         except PlaitError as error:
             message.promise.reject(error)
             return
-        if message.command[0] == lease_commands.claim_idle.number:
+        kind, waiter = message.command[0], message.promise.complete
+        if kind == lease_commands.claim_idle.number:
             self._claim(message)
+        elif kind in (lease_commands.ack.number, lease_commands.reject.number):
+            self._settle(message.command, waiter, now_ns)
         else:
-            waiter: Waiter = message.promise.complete
-            if message.command[0] in (lease_commands.ack.number, lease_commands.reject.number):
-                waiter = self._dispatcher.anticipate_ack(message.command[1], message.command[2], waiter)
-            for command, on_result in self._dispatcher.soft.split_ack(message.command, waiter):
-                self.proposals.add(command, on_result)
+            self.proposals.add(message.command, waiter)
+
+    def _settle(self, command: list[Any], waiter: Waiter, now_ns: int) -> None:
+        """Queue an ack or reject, and free its consumer's credit."""
+        kind, subscription, items = command[:3]
+        if not items:
+            self._ack_delay.end()
+            waiter(Settled(0, []))
+            return
+        if (consumer := self._dispatcher.holder_of(subscription, items[0][0])) is not None:
+            waiter = self._dispatcher.anticipate_ack(consumer, items, waiter)
+            is_unanswered = consumer.holds and kind == lease_commands.ack.number
+            if is_unanswered and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
+                self._ack_delay.acks += 1
+        for part, on_result in self._dispatcher.soft.split_ack(command, waiter):
+            self.proposals.add(part, on_result)
+
+    def _awaits_acks(self, subscription: str) -> bool:
+        """Return whether an ack may make room for a publish, or allow the delivery of a waiting record."""
+        shared = self._state.shared[subscription]
+        has_waiting = shared.backlog_records(self._state.next_offset) > shared.window.leased_count
+        return has_waiting or self._replica.admission.limits_backlog
 
     def _configure(self, _: Any = None) -> None:
         """Replicate the queue's settings, and check again afterwards in case they changed in the meantime."""
@@ -428,6 +456,7 @@ class PartitionLeader:
         """
         deadlines = [
             self._replica.admission.next_deadline_ns(),
+            self._ack_delay.due_ns,
             self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
         ]
         deadlines_ms = [
