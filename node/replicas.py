@@ -31,7 +31,7 @@ from cluster.model.commands import (
 )
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
-from cluster.model.topic_settings import keeps_unmoved
+from cluster.model.topic_settings import ends_with_node, keeps_unmoved
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import CoordinatorRegistry
 from node.partition.actor import Partition
@@ -349,6 +349,7 @@ class Replicas:
         log = self._groups.log_of(group_id, replica.replica)
         topic = self._catalogue.topic_by_id(local.topic.topic_id)  # may have changed while opening
         assert topic is not None, "a group with an assignment must have a topic"
+        log.defers = ends_with_node(topic.settings, self._groups.node_id)
         partition = local.partitions[number] = Partition(self._context, topic, number, log)
         self._by_group[group_id] = partition
         eager = assignment.preferred == self._groups.node_id

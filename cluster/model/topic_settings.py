@@ -310,6 +310,12 @@ def pinned_node(settings: Settings) -> int:
     return 0
 
 
+def ends_with_node(settings: Settings, node: int) -> bool:
+    """Return whether a crash of `node` deletes the queue, and no message of it lives on as a dead letter."""
+    owner = settings.exclusive if isinstance(settings, QueueSettings) else None
+    return owner is not None and owner.startswith(f"{node}.") and not has_dead_letter_target(settings)
+
+
 def check_kind(kind: str) -> Kind:
     for known in KINDS:
         if kind == known:

@@ -18,7 +18,7 @@ from cluster.admission.limits import Storage
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import QueueSettings, stamps_append_time
+from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, stamps_append_time
 from node.clock.cluster_clock import STEP_MS
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
@@ -171,6 +171,7 @@ class Partition(Actor):
 
     def apply_settings(self, topic: Topic) -> None:
         self.topic = topic
+        self._log.defers &= not has_dead_letter_target(topic.settings)
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic.settings)
         if isinstance(topic.settings, QueueSettings):

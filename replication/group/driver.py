@@ -177,6 +177,7 @@ class Group(Actor):
             eager=eager,
         )
         self._transport.update_members(self.core.membership)
+        self._log.defers &= self._is_alone()
         known = self.membership if memberships else initial
         if self._log.damage is not None and known is not None and list(known.members()) == [self.replica]:
             self.lost = True
@@ -281,6 +282,7 @@ class Group(Actor):
         """
         if self.core is None:
             return rejected(NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again"))
+        self._log.defers = False  # other replicas would rely on this one
         try:
             self.core.change_membership(self.host.clock.monotonic_ns(), voters, learners, self.core.term)
         except PlaitError as error:
@@ -486,9 +488,10 @@ class Group(Actor):
         return deadline_ns
 
     def _on_synced(self, io: int, error: Exception | None) -> None:
-        """Handle a completed log write. Errors may arrive re-entrantly, while the Raft core is appending."""
-        if error is not None and self._raft_log.writing:
-            self.post((RaftCore.fence, _write_failure(error)), always=True)  # the core is not re-entrant
+        """Handle a completed log write. This may be called while the Raft core is appending."""
+        if self._raft_log.writing:  # the core is not re-entrant
+            call = (RaftCore.persisted, io) if error is None else (RaftCore.fence, _write_failure(error))
+            self.post(call, always=True)
         elif error is not None:
             self.fence(_write_failure(error))
         elif self.core is not None and not self.stopped:

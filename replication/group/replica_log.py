@@ -18,9 +18,9 @@ class ReplicaLog:
     __slots__ = ("_log", "_on_durable", "_unapplied", "writing")
 
     def __init__(self, log: GroupLog, on_durable: Callable[[int, Exception | None], None]) -> None:
-        """Wrap `log`. `on_durable(write id, error)` is called as each write is synced or fails, in write order."""
+        """Wrap `log`. `on_durable(write id, error)` is called as each write is synced, deferred or fails."""
         self.writing = False
-        """True inside `append` and `truncate_after`, where an already failed disk calls back synchronously."""
+        """True inside `append` and `truncate_after`, where a deferred or failed write calls back at once."""
         self._log = log
         self._on_durable = on_durable
         self._unapplied: list[Entry] = []  # a contiguous suffix of the log
@@ -52,7 +52,8 @@ class ReplicaLog:
         if entries:
             self._unapplied.extend(entries)
         self.writing = True
-        self._log.append(entries, hard_state, partial(self._on_durable, io))
+        if self._log.append(entries, hard_state, partial(self._on_durable, io)):
+            self._on_durable(io, None)
         self.writing = False
 
     def truncate_after(self, index: int, io: int) -> None:

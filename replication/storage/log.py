@@ -73,6 +73,7 @@ class GroupLog:
         "_wal",
         "compact_entry",
         "damages",
+        "defers",
         "deleted",
         "extents",
         "fail_over",
@@ -119,6 +120,8 @@ class GroupLog:
         self.fail_over: Callable[[], Awaitable[None]] | None = None
         """Awaited when `read_from_offset` hits damage. Raises a retriable error if another replica can serve."""
         self.deleted = False
+        self.defers = False
+        """Whether appends need not wait for a sync, because a crash makes the whole log worthless."""
         self.repaired: tuple[int, ...] = ()
         """Unreadable segment files whose data a snapshot install has restored for this group."""
         self.tail = Tail()
@@ -208,11 +211,11 @@ class GroupLog:
 
     # ---- writing
 
-    def append(self, entries: Sequence[Entry], hard_state: HardState | None, done: Done) -> None:
+    def append(self, entries: Sequence[Entry], hard_state: HardState | None, done: Done) -> bool:
         """Atomically append entries and an optional hard state. Payloads are not copied.
 
         Reads see the entries immediately. `done` is called on the event loop, in append order, after the sync or
-        with a fatal storage error.
+        with a fatal storage error. Return True if the write was deferred instead, and `done` is never called.
         """
         table: list[bytes] = []
         if hard_state is not None:
@@ -229,7 +232,11 @@ class GroupLog:
             self.tail.append(entries)
             self._newest = entries if type(entries) is EntryBatch else None
         records = len(entries) + (hard_state is not None)
-        self._wal.append(Append(self, table, records, payloads, payload_bytes, last_index, done))
+        item = Append(self, table, records, payloads, payload_bytes, last_index, done)
+        if self.defers:
+            return self._wal.defer(item)
+        self._wal.append(item)
+        return False
 
     def truncate_after(self, index: int, done: Done) -> None:
         """Remove the entries after `index` and call `done` when the truncation is durable."""

@@ -229,7 +229,7 @@ class Store:
         assert group not in self._logs, "the group already exists"
         assert group not in self._deleted, "the id of a deleted group is never used again"
         log = self._logs[group] = self._new_log(group)
-        self._wal.append(Append(log, [encode_control_record(CREATE, group)], 1))
+        self._wal.defer(Append(log, [encode_control_record(CREATE, group)], 1))
         return log
 
     def delete(self, group: int, done: Done) -> None:

@@ -51,6 +51,8 @@ SMALL_BLOCK_BYTES = 32 * 1024
 the file system has no metadata to update.
 """
 _ZEROS_AHEAD = memoryview(bytes(256 * 1024))
+DEFERRED_BYTES_MAX = 16 * 1024
+"""Size of the deferred appends at which they are written without waiting for another append."""
 SMALL_FILE_BYTES = 1 << 20
 """Fallback WAL file size when the disk is nearly full."""
 SPARE_RETRY_MS = 1_000
@@ -130,6 +132,8 @@ class Wal:
         self._free_space = free_space
         self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
+        self._deferred: list[Append] = []  # these follow the pending appends
+        self._deferred_bytes = 0  # since the last write began, so that a hung disk ends the deferring
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False
@@ -195,13 +199,29 @@ class Wal:
             if item.done is not None:
                 item.done(self.failed)
             return
+        if self._deferred:
+            self._pending += self._deferred
+            self._deferred.clear()
         self._pending.append(item)
         if not self._writing:
             self._write_soon()
 
+    def defer(self, item: Append) -> bool:
+        """Queue records that a crash may lose, to be written with the next `append`, and drop `item.done`.
+
+        If too many have gathered, `append` them instead and return False.
+        """
+        self._deferred_bytes += item.size_bytes
+        if self._deferred_bytes > DEFERRED_BYTES_MAX or self.failed is not None:
+            self.append(item)
+            return False
+        item.done = None
+        self._deferred.append(item)
+        return True
+
     def clip(self, log: Log, index: int) -> None:
         """Cap the last index of a log's pending appends after a truncation at `index`."""
-        for item in self._pending:
+        for item in (*self._pending, *self._deferred):
             if item.log is log:
                 item.last_index = min(item.last_index, index)
 
@@ -221,6 +241,8 @@ class Wal:
     async def close(self) -> None:
         """Write pending appends, mark them as synced on disk, then wait for `run` to finish."""
         self._closing = True
+        if self._deferred:
+            self.append(self._deferred.pop())
         self._wake.set()
         if self._started:
             await self._ended.wait()
@@ -341,7 +363,7 @@ class Wal:
         if batch is None:
             return False
         groups = self._assign_file(batch)
-        self._writing = True
+        self._writing, self._deferred_bytes = True, 0
         table: list[bytes] = []
         for item in batch:
             table += item.table

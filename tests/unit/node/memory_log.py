@@ -56,7 +56,7 @@ class MemoryLog:
         self.entries = entries
         self.hot_from = 0  # offsets below this are not cached
         self.reads = 0
-        self.damaged = False
+        self.damaged = self.defers = False
         self.truncation_count = 0
 
     def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
