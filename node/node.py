@@ -7,13 +7,15 @@ the gateways before the node.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
 
 import structlog
 import trio
+from msgspec.structs import replace
 
 from cluster.admission.limit_log import LimitLog
 from cluster.admission.limits import NodePressure, Storage
@@ -143,7 +145,7 @@ class Node:
         clock = self.clock = (
             environment.clock if isinstance(environment.clock, ClusterClock) else ClusterClock(environment.clock)
         )
-        environment = self._environment = replace(environment, clock=clock)
+        environment = self._environment = dataclasses.replace(environment, clock=clock)
         self.health = health or Health()
         self._settings = settings
         self._logger = structlog.get_logger("plait.node")
@@ -284,7 +286,7 @@ class Node:
             join = self._join_request(identity)
             identity = await replace_initial_node(self._environment, identity, others, join, self._key)
         if identity.node_id > max(initial):
-            self._settings = replace(self._settings, initial=None, join=others)
+            self._settings = dataclasses.replace(self._settings, initial=None, join=others)
         return identity
 
     def _join_request(self, identity: NodeIdentity) -> Join:

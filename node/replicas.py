@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 
 import structlog
 import trio
+from msgspec import Struct
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP, Catalogue, Result
 from cluster.catalogue.redis_keys import STRINGS_TOPIC
@@ -57,8 +57,7 @@ PENDING_CHANGES_MAX = 10_000
 """Maximum queued catalogue changes. Beyond this, one full reconciliation replaces the queue."""
 
 
-@dataclass(slots=True)
-class _LocalTopic:
+class _LocalTopic(Struct):
     """A topic's partitions on this node."""
 
     topic: Topic

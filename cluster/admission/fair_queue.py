@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from replication.runtime.empty_deque import EMPTY_DEQUE
 
@@ -22,8 +23,7 @@ WAITING_BYTES_MAX = 8 * 1_048_576
 """Maximum waiting bytes per partition. A larger publish may wait if the queue is empty."""
 
 
-@dataclass(slots=True, eq=False)
-class Waiter:
+class Waiter(Struct, eq=False):
     ticket: int
     owner: str
     producer: str

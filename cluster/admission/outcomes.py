@@ -5,8 +5,9 @@ Admit, Evict and Refuse are final. A Wait is followed by exactly one WaitResult,
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Literal
+
+from msgspec import Struct
 
 from plait.wire.errors import Overloaded, PlaitError, StorageFull
 
@@ -47,8 +48,7 @@ _MESSAGES: dict[Reason, str] = {
 }
 
 
-@dataclass(slots=True, eq=False)
-class Permit:
+class Permit(Struct, eq=False):
     """A publish's share of the in-flight limits, held until the publish commits or fails."""
 
     number: int
@@ -63,8 +63,7 @@ class Permit:
     held: bool = True
 
 
-@dataclass(slots=True)
-class Admit:
+class Admit(Struct):
     """Propose the publish now, and release the permit when the publish commits or fails."""
 
     permit: Permit
@@ -72,8 +71,7 @@ class Admit:
     """How long the producer should pause before its next publish."""
 
 
-@dataclass(frozen=True, slots=True)
-class Evict:
+class Evict(Struct, frozen=True):
     """Evict the oldest records of the backlog, then proceed as for Admit."""
 
     records: int
@@ -88,8 +86,7 @@ class Evict:
     throttle_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class Refuse:
+class Refuse(Struct, frozen=True):
     """The publish is refused and will not be stored."""
 
     reason: Reason
@@ -105,8 +102,7 @@ class Refuse:
         return kind(message, reason=self.reason, retry_after_ms=self.retry_after_ms)
 
 
-@dataclass(frozen=True, slots=True)
-class Wait:
+class Wait(Struct, frozen=True):
     """The publish is queued. A later call returns its result, no later than the deadline."""
 
     ticket: int
@@ -114,8 +110,7 @@ class Wait:
     deadline_ns: int
 
 
-@dataclass(frozen=True, slots=True)
-class WaitResult:
+class WaitResult(Struct, frozen=True):
     """The final outcome of a queued publish."""
 
     ticket: int

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec import Struct
+
 from cluster.auth.access_keys import AccessKeys
 from cluster.auth.passwords import check_hash
 from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser, SetPermissions
@@ -38,8 +40,7 @@ class User:
     """Sorted role tags, such as "administrator"."""
 
 
-@dataclass(frozen=True, slots=True)
-class Permissions:
+class Permissions(Struct, frozen=True):
     """A user's permissions in a virtual host, as patterns (see patterns.py). An empty pattern matches nothing."""
 
     configure: str

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.model.commands import ChangeTopic, Command, feature_of

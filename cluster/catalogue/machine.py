@@ -7,9 +7,9 @@ it new ids.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 
 import cbor2
+from msgspec import Struct
 
 from cluster.auth.accounts import Accounts
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
@@ -82,8 +82,7 @@ PRODUCER_BLOCK_IDS = 1_000
 CLUSTER_ID_CHARACTERS_MAX = 64
 
 
-@dataclass(frozen=True, slots=True)
-class ProducerBlock:
+class ProducerBlock(Struct, frozen=True):
     """An inclusive range of producer ids allocated to one node."""
 
     first: int
@@ -93,8 +92,7 @@ class ProducerBlock:
 Value = str | Node | Topic | ProducerBlock | None
 
 
-@dataclass(frozen=True, slots=True)
-class Result:
+class Result(Struct, frozen=True):
     """The outcome of applying a command."""
 
     command: Command

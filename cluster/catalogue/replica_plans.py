@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.model.topic_settings import pinned_node

@@ -8,8 +8,10 @@ restarts or is declared dead.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.catalogue.topics import Topic, Topics
@@ -44,8 +46,7 @@ IsLive = Callable[[str], bool]
 """Tests whether a consumer's node is alive and has not restarted since the consumer attached."""
 
 
-@dataclass(frozen=True, slots=True)
-class Subscription:
+class Subscription(Struct, frozen=True):
     subscription_id: int
     """The catalogue version that created the subscription. Ids increase and are never reused."""
     topic_id: int

@@ -6,9 +6,10 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
 
 import cbor2
+from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic
@@ -35,8 +36,7 @@ Expected = tuple[int, dict[str, str | int | bool]]
 """The id and the `attributes` that a topic or queue must have for a conditional change."""
 
 
-@dataclass(frozen=True, slots=True)
-class Topic:
+class Topic(Struct, frozen=True):
     """The metadata of a topic or queue."""
 
     topic_id: int

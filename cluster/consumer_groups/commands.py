@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from cluster.model.command_table import CommandTable, command
 
 GROUP_COMMAND = 8
@@ -10,7 +12,7 @@ GROUP_COMMANDS = CommandTable(first_byte=GROUP_COMMAND)
 
 
 @command(GROUP_COMMANDS, 1)
-class JoinGroup:
+class JoinGroup(Struct, frozen=True):
     """Add a member to a group. Rejoining with the same topics does not change the assignment."""
 
     group: str
@@ -25,7 +27,7 @@ class JoinGroup:
 
 
 @command(GROUP_COMMANDS, 2)
-class LeaveGroup:
+class LeaveGroup(Struct, frozen=True):
     """Remove a member that left or whose session expired."""
 
     group: str
@@ -35,7 +37,7 @@ class LeaveGroup:
 
 
 @command(GROUP_COMMANDS, 3)
-class AcknowledgeAssignment:
+class AcknowledgeAssignment(Struct, frozen=True):
     """Confirm that a member has released all partitions outside its assignment for this generation."""
 
     group: str
@@ -45,7 +47,7 @@ class AcknowledgeAssignment:
 
 
 @command(GROUP_COMMANDS, 4)
-class PartitionsAdded:
+class PartitionsAdded(Struct, frozen=True):
     """Record a topic's increased partition count."""
 
     topic_id: int
@@ -54,7 +56,7 @@ class PartitionsAdded:
 
 
 @command(GROUP_COMMANDS, 5)
-class CommitAsMember:
+class CommitAsMember(Struct, frozen=True):
     """Commit offsets, provided that the member still owns the partitions."""
 
     group: str

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from functools import partial
 from io import BytesIO
 
 import cbor2
 import msgspec
+from msgspec import Struct, field
 
 from cluster.consumer_groups.assignor import RANGE, UNIFORM, TopicPartition, assign, assign_ranges
 from cluster.consumer_groups.commands import (
@@ -45,8 +45,7 @@ SNAPSHOT_FORMAT = 2
 _CBOR_ARRAY = 4
 
 
-@dataclass(frozen=True, slots=True)
-class MemberAssignment:
+class MemberAssignment(Struct, frozen=True):
     """The sorted partitions that a member may read in a generation."""
 
     generation: int
@@ -76,8 +75,7 @@ class KafkaProfile(msgspec.Struct, array_like=True):
         )
 
 
-@dataclass(slots=True)
-class Member:
+class Member(Struct):
     client: str
     topics: tuple[int, ...]
     session_ms: int
@@ -88,8 +86,7 @@ class Member:
     kafka: KafkaProfile | None = None
 
 
-@dataclass(slots=True)
-class Group:
+class Group(Struct):
     """A consumer group: its members and which member owns each partition."""
 
     members: dict[str, Member] = field(default_factory=dict)

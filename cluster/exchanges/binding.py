@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-
 import cbor2
+from msgspec import Struct, field
 
 from cluster.model.field_tables import Arguments
 
 
-@dataclass(frozen=True, slots=True)
-class Binding:
+class Binding(Struct, frozen=True):
     """A route from an exchange to a queue, topic or exchange."""
 
     host: str
@@ -20,7 +18,7 @@ class Binding:
     destination: str
     """The qualified name of a queue or topic, or an exchange in the same virtual host."""
     routing_key: str
-    arguments: Arguments = field(default_factory=dict, hash=False)
+    arguments: Arguments = field(default_factory=dict)
 
     def key(self) -> bytes:
         """Return the canonical encoding that identifies the binding."""

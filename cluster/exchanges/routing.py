@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from cluster.exchanges.matchers import HeaderValues
 from cluster.exchanges.table import DELAYED_TYPE, Exchange, Exchanges
 
 
-@dataclass(slots=True)
-class Route:
+class Route(Struct):
     destinations: dict[str, bool] = field(default_factory=dict)
     """The key of each queue or topic, and whether the message reached it through a delayed exchange."""
     reads_headers: bool = False

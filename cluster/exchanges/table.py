@@ -7,10 +7,10 @@ exchanges and alternate exchanges. The PREDECLARED exchanges cannot be changed o
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
 import cbor2
+from msgspec import Struct, field
 
 from cluster.exchanges.attributes import RoutingAttributes
 from cluster.exchanges.binding import Binding
@@ -37,15 +37,14 @@ RESERVED_PREFIX = "amq."
 ALTERNATE_ARGUMENTS = (ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE)
 
 
-@dataclass(frozen=True, slots=True)
-class Exchange:
+class Exchange(Struct, frozen=True):
     host: str
     name: str
     type: str
     durable: bool = True
     auto_delete: bool = False
     internal: bool = False
-    arguments: Arguments = field(default_factory=dict, hash=False)
+    arguments: Arguments = field(default_factory=dict)
 
     @property
     def alternate(self) -> str:

@@ -7,8 +7,9 @@ queue `shop.orders`. The virtual host "/" has no namespace and always exists.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.model.definition_commands import CreateVirtualHost
 from cluster.model.field_tables import check_short_text
@@ -21,8 +22,7 @@ VIRTUAL_HOSTS_MAX = 1_000
 """Maximum virtual hosts per cluster."""
 
 
-@dataclass(frozen=True, slots=True)
-class VirtualHost:
+class VirtualHost(Struct, frozen=True):
     name: str
     namespace: str
     """The prefix of the host's queue names, without the dot. Empty for the default virtual host."""

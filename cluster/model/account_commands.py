@@ -2,38 +2,38 @@
 
 from __future__ import annotations
 
-from dataclasses import field
+from msgspec import Struct
 
-from cluster.model.command_table import CATALOGUE, command
+from cluster.model.command_table import CATALOGUE, SecretCommand, command
 
 
 @command(CATALOGUE, 90, since=6)
-class EnableAuthentication:
+class EnableAuthentication(SecretCommand, frozen=True):
     """Create the user `admin` and require logins. If they are required already, do nothing unless `reset`."""
 
-    password_hash: str = field(repr=False)
-    decoy_key: bytes = field(repr=False)
+    password_hash: str
+    decoy_key: bytes
     reset: bool
     log_time_ms: int
 
 
 @command(CATALOGUE, 91, since=6)
-class CreateAccount:
+class CreateAccount(SecretCommand, frozen=True):
     name: str
-    password_hash: str = field(repr=False)
+    password_hash: str
     administrator: bool
     log_time_ms: int
 
 
 @command(CATALOGUE, 92, since=6)
-class ChangePassword:
+class ChangePassword(SecretCommand, frozen=True):
     name: str
-    password_hash: str = field(repr=False)
+    password_hash: str
     log_time_ms: int
 
 
 @command(CATALOGUE, 93, since=6)
-class DeleteAccount:
+class DeleteAccount(Struct, frozen=True):
     """Delete a user, unless it is the last administrator."""
 
     name: str
@@ -41,7 +41,7 @@ class DeleteAccount:
 
 
 @command(CATALOGUE, 88, since=6)
-class ChangeAdministrator:
+class ChangeAdministrator(Struct, frozen=True):
     """Promote a user, or demote one that is not the last administrator."""
 
     name: str
@@ -50,7 +50,7 @@ class ChangeAdministrator:
 
 
 @command(CATALOGUE, 89, since=6)
-class ChangePermissions:
+class ChangePermissions(Struct, frozen=True):
     """Add or remove rules (see cluster/auth/patterns.py). It is a delta, so concurrent changes all take effect."""
 
     host: str
@@ -63,15 +63,15 @@ class ChangePermissions:
 
 
 @command(CATALOGUE, 210, since=6)
-class CreateAccessKey:
+class CreateAccessKey(SecretCommand, frozen=True):
     user: str
     key_id: str
-    secret: str = field(repr=False)
+    secret: str
     log_time_ms: int
 
 
 @command(CATALOGUE, 211, since=6)
-class DeleteAccessKey:
+class DeleteAccessKey(Struct, frozen=True):
     user: str
     key_id: str
     log_time_ms: int

@@ -6,11 +6,11 @@ New versions may only append fields or numbers. A replica must stop at a command
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, astuple, dataclass, field, fields
-from typing import Any, NamedTuple, TypeVar, dataclass_transform, get_origin, get_type_hints
+from typing import Any, NamedTuple, TypeVar, get_origin, get_type_hints
 
 import cbor2
 import msgspec
+from msgspec.structs import astuple
 
 from cluster.model.features import FIRST_FEATURE
 from replication.machine.interface import NewerVersion
@@ -21,6 +21,13 @@ T = TypeVar("T")
 
 class CommandUnknown(NewerVersion):
     """A committed command that this version cannot read."""
+
+
+class SecretCommand(msgspec.Struct, frozen=True):
+    """A command with a password or key, which must not appear in logs."""
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(...)"
 
 
 class _Declaration(NamedTuple):
@@ -52,7 +59,7 @@ class CommandTable:
         hints = list(get_type_hints(kind).values())
         origins = (get_origin(hint) or hint for hint in hints)
         types = [dict if each is Mapping else list if each is tuple else each for each in origins]
-        required = sum(each.default is MISSING and each.default_factory is MISSING for each in fields(kind))
+        required = len(kind.__struct_fields__) - len(kind.__struct_defaults__)
         self.kinds[number], self._declarations[kind] = kind, _Declaration(number, since, hints, types, required)
 
     def since(self, command: object) -> int:
@@ -60,7 +67,7 @@ class CommandTable:
 
     def encode(self, command: Any) -> bytes:
         values = astuple(command)
-        if self._omits_default and values[-1] == fields(command)[-1].default:
+        if self._omits_default and values[-1:] == command.__struct_defaults__[-1:]:
             values = values[:-1]
         number = self._declarations[type(command)].number
         return self._prefix + cbor2.dumps([*self._head, number, *values], canonical=True)
@@ -93,14 +100,12 @@ class CommandTable:
             raise CommandUnknown(f"invalid {kind.__name__}: {error}") from error
 
 
-@dataclass_transform(frozen_default=True, field_specifiers=(field,))
 def command(table: CommandTable, number: int, since: int = FIRST_FEATURE) -> Callable[[type[T]], type[T]]:
-    """Make a class a frozen dataclass, and a command of `table` that needs the feature level `since`."""
+    """Make a struct a command of `table` that needs the feature level `since`."""
 
     def register(declared: type[T]) -> type[T]:
-        kind = dataclass(frozen=True, slots=True)(declared)
-        table.add(kind, number, since)
-        return kind
+        table.add(declared, number, since)
+        return declared
 
     return register
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import field
 from typing import Any
+
+from msgspec import Struct, field
 
 from cluster.model.account_commands import AccountCommand
 from cluster.model.command_table import CATALOGUE, command
@@ -25,19 +26,19 @@ from replication.runtime.environment import Buffer
 
 
 @command(CATALOGUE, 1)
-class Bootstrap:
+class Bootstrap(Struct, frozen=True):
     """Initialize the cluster with its id and internal topics."""
 
     cluster_id: str
     log_time_ms: int
-    initial_nodes: Mapping[int, int] = field(default_factory=lambda: {1: 0}, hash=False)
+    initial_nodes: Mapping[int, int] = field(default_factory=lambda: {1: 0})
     """The id of each founding node's data directory, by node id."""
     coordinators: int = 1
     """Partition count of the internal topic for offsets and consumer groups. Fixed for the cluster's lifetime."""
 
 
 @command(CATALOGUE, 6)
-class AddNode:
+class AddNode(Struct, frozen=True):
     """Allocate an id to a joining node. A retry with the same `disk` (data directory id) gets the same id."""
 
     disk: int
@@ -51,7 +52,7 @@ class AddNode:
 
 
 @command(CATALOGUE, 2)
-class RegisterNode:
+class RegisterNode(Struct, frozen=True):
     """Record that a node has started or restarted, with its current addresses.
 
     Safe to retry or delay: repeating the current `start` changes nothing, and an older one is rejected.
@@ -73,7 +74,7 @@ class RegisterNode:
 
 
 @command(CATALOGUE, 7)
-class ChangeNode:
+class ChangeNode(Struct, frozen=True):
     """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
 
     node_id: int
@@ -82,7 +83,7 @@ class ChangeNode:
 
 
 @command(CATALOGUE, 12)
-class SetLiveness:
+class SetLiveness(Struct, frozen=True):
     """Mark a node as dead or alive again. Ignored if `incarnation` is not the node's current start count."""
 
     node_id: int
@@ -92,7 +93,7 @@ class SetLiveness:
 
 
 @command(CATALOGUE, 8)
-class RemoveNode:
+class RemoveNode(Struct, frozen=True):
     """Remove a leaving node that has no replicas left. Its id is never reused."""
 
     node_id: int
@@ -100,19 +101,19 @@ class RemoveNode:
 
 
 @command(CATALOGUE, 3)
-class CreateTopic:
+class CreateTopic(Struct, frozen=True):
     """Create a topic or queue, with one new Raft group per partition."""
 
     kind: str
     name: str
-    settings: Mapping[str, Any] = field(hash=False)
+    settings: Mapping[str, Any]
     log_time_ms: int
-    avoid: list[int] = field(default_factory=list, hash=False)
+    avoid: list[int] = field(default_factory=list)
     """Nodes that are down. They get replicas only as a last resort."""
 
 
 @command(CATALOGUE, 4)
-class DeleteTopic:
+class DeleteTopic(Struct, frozen=True):
     """Delete a topic or queue and its Raft groups."""
 
     name: str
@@ -122,7 +123,7 @@ class DeleteTopic:
 
 
 @command(CATALOGUE, 9)
-class ResizeTopic:
+class ResizeTopic(Struct, frozen=True):
     """Increase the partition count or change the replication factor of a topic or queue."""
 
     name: str
@@ -131,44 +132,44 @@ class ResizeTopic:
     replicas: int
     """The new replication factor, or 0 to leave it unchanged."""
     log_time_ms: int
-    avoid: list[int] = field(default_factory=list, hash=False)
+    avoid: list[int] = field(default_factory=list)
     """Nodes that are down. They get replicas only as a last resort."""
 
 
 @command(CATALOGUE, 30, since=5)
-class ChangeTopic:
+class ChangeTopic(Struct, frozen=True):
     """Change the settings of an existing topic or queue."""
 
     name: str
-    settings: Mapping[str, Any] = field(hash=False)
+    settings: Mapping[str, Any]
     """Only the settings to change."""
     log_time_ms: int
 
 
 @command(CATALOGUE, 185, since=6)
-class ChangeTopicIf(ChangeTopic):
+class ChangeTopicIf(ChangeTopic, frozen=True):
     """Change settings only if the id and the `attributes` are as expected (compare-and-set)."""
 
     topic_id: int
-    attributes: Mapping[str, Any] = field(hash=False)
+    attributes: Mapping[str, Any]
 
 
 @command(CATALOGUE, 10)
-class Reassign:
+class Reassign(Struct, frozen=True):
     """Choose the nodes that should host a Raft group's replicas, with the preferred leader first."""
 
     group: int
     epoch: int
     """The assignment epoch this command is based on. The command is rejected if the epoch has changed."""
-    places: list[list[int]] = field(hash=False)
+    places: list[list[int]]
     """One [node, is_voter] pair per replica, with 1 for a voter and 0 for a learner."""
-    renew: list[int] = field(hash=False)
+    renew: list[int]
     """Nodes whose replica was lost and must be replaced by a new one."""
     log_time_ms: int
 
 
 @command(CATALOGUE, 11)
-class CompleteReassignment:
+class CompleteReassignment(Struct, frozen=True):
     """Record that a Raft group has reached its target members, so that removed replicas may be deleted."""
 
     group: int
@@ -177,7 +178,7 @@ class CompleteReassignment:
 
 
 @command(CATALOGUE, 5)
-class AllocateProducers:
+class AllocateProducers(Struct, frozen=True):
     """Give a node a block of producer ids to hand out."""
 
     node_id: int
@@ -186,7 +187,7 @@ class AllocateProducers:
 
 
 @command(CATALOGUE, 75, since=5)
-class ActivateFeatures:
+class ActivateFeatures(Struct, frozen=True):
     """Activate a feature level that all nodes support. Older nodes can no longer join."""
 
     features: int

@@ -6,21 +6,22 @@ They require LEVEL_3, or level 6 for ConfigureFanout, and are encoded by `cluste
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import field
 from typing import Any
 
-from cluster.model.command_table import CATALOGUE, command
+from msgspec import Struct
+
+from cluster.model.command_table import CATALOGUE, SecretCommand, command
 
 
 @command(CATALOGUE, 13, since=3)
-class CreateVirtualHost:
+class CreateVirtualHost(Struct, frozen=True):
     name: str
     namespace: str
     log_time_ms: int
 
 
 @command(CATALOGUE, 14, since=3)
-class DeleteVirtualHost:
+class DeleteVirtualHost(Struct, frozen=True):
     """Delete a virtual host with its exchanges, bindings and permissions. The host must have no queues."""
 
     name: str
@@ -28,7 +29,7 @@ class DeleteVirtualHost:
 
 
 @command(CATALOGUE, 15, since=3)
-class DeclareExchange:
+class DeclareExchange(Struct, frozen=True):
     """Create an exchange unless an equivalent one exists."""
 
     host: str
@@ -39,12 +40,12 @@ class DeclareExchange:
     """Whether the exchange is deleted when its last outgoing binding is removed."""
     internal: bool
     """Whether clients are barred from publishing to the exchange."""
-    arguments: Mapping[str, Any] = field(hash=False)
+    arguments: Mapping[str, Any]
     log_time_ms: int
 
 
 @command(CATALOGUE, 16, since=3)
-class DeleteExchange:
+class DeleteExchange(Struct, frozen=True):
     """Delete an exchange and its bindings."""
 
     host: str
@@ -55,7 +56,7 @@ class DeleteExchange:
 
 
 @command(CATALOGUE, 17, since=3)
-class Bind:
+class Bind(Struct, frozen=True):
     """Bind a queue, topic or exchange to a source exchange."""
 
     host: str
@@ -65,12 +66,12 @@ class Bind:
     destination: str
     """The qualified name of a queue or topic, or an exchange in the same virtual host."""
     routing_key: str
-    arguments: Mapping[str, Any] = field(hash=False)
+    arguments: Mapping[str, Any]
     log_time_ms: int
 
 
 @command(CATALOGUE, 18, since=3)
-class Unbind:
+class Unbind(Struct, frozen=True):
     """Remove the binding that has exactly these fields."""
 
     host: str
@@ -78,12 +79,12 @@ class Unbind:
     to: str
     destination: str
     routing_key: str
-    arguments: Mapping[str, Any] = field(hash=False)
+    arguments: Mapping[str, Any]
     log_time_ms: int
 
 
 @command(CATALOGUE, 205, since=6)
-class ConfigureFanout:
+class ConfigureFanout(Struct, frozen=True):
     """Set attributes of a fanout exchange, or of its binding to `queue` without a key or arguments."""
 
     host: str
@@ -92,26 +93,26 @@ class ConfigureFanout:
     """The qualified name of a queue, or empty for the exchange itself."""
     create: bool
     """Whether to create the exchange or binding with these attributes, and leave an existing one unchanged."""
-    attributes: Mapping[str, str | None] = field(hash=False)
+    attributes: Mapping[str, str | None]
     """None removes an attribute."""
     log_time_ms: int
 
 
 @command(CATALOGUE, 19, since=3)
-class PutUser:
+class PutUser(SecretCommand, frozen=True):
     """Create or update a user."""
 
     name: str
-    password: str = field(repr=False)
+    password: str
     """The salted password hash. An empty string disables password login."""
     keep_password: bool
     """Whether to keep the existing password and ignore `password`."""
-    tags: list[str] = field(hash=False)
+    tags: list[str]
     log_time_ms: int
 
 
 @command(CATALOGUE, 20, since=3)
-class DeleteUser:
+class DeleteUser(Struct, frozen=True):
     """Delete a user and the user's permissions."""
 
     name: str
@@ -119,7 +120,7 @@ class DeleteUser:
 
 
 @command(CATALOGUE, 21, since=3)
-class SetPermissions:
+class SetPermissions(Struct, frozen=True):
     """Set a user's permissions in a virtual host, as patterns (see cluster/auth/patterns.py)."""
 
     host: str
@@ -131,7 +132,7 @@ class SetPermissions:
 
 
 @command(CATALOGUE, 22, since=3)
-class ClearPermissions:
+class ClearPermissions(Struct, frozen=True):
     """Revoke a user's access to a virtual host."""
 
     host: str
@@ -140,11 +141,11 @@ class ClearPermissions:
 
 
 @command(CATALOGUE, 23, since=3)
-class ChangeClusterSettings:
+class ChangeClusterSettings(Struct, frozen=True):
     """Set cluster settings or reset them to their defaults."""
 
-    values: Mapping[str, Any] = field(hash=False)
-    reset: list[str] = field(hash=False)
+    values: Mapping[str, Any]
+    reset: list[str]
     log_time_ms: int
 
 

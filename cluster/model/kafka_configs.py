@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from cluster.model.topic_settings import DURATION_MS_MAX, Attributes, Settings, TopicSettings
 
@@ -19,8 +19,7 @@ AHEAD_MS_DEFAULT = 3_600_000
 """Kafka's default for how far a timestamp may be ahead of the broker's clock."""
 
 
-@dataclass(frozen=True, slots=True)
-class SegmentRules:
+class SegmentRules(Struct, frozen=True):
     """The configs that decide when Kafka would start a new segment, and compact the older ones."""
 
     segment_ms: int

@@ -7,8 +7,10 @@ is removed once it has no replicas.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
 from typing import Any, Literal
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
 from cluster.model.commands import AddNode, ChangeNode, RegisterNode, SetLiveness
 from cluster.model.names import check_node_name
@@ -28,8 +30,7 @@ State = Literal["active", "draining", "leaving"]
 STATES: tuple[State, ...] = ("active", "draining", "leaving")
 
 
-@dataclass(frozen=True, slots=True)
-class Node:
+class Node(Struct, frozen=True):
     node_id: int
     name: str
     incarnation: int
@@ -188,7 +189,7 @@ class Nodes:
 
     def to_snapshot(self) -> tuple[int, list[list[Any]], list[int]]:
         """Return (next node id, the field values of each node, ids of removed nodes)."""
-        nodes = [[getattr(node, each.name) for each in fields(Node)] for node in self.all()]
+        nodes = [list(astuple(node)) for node in self.all()]
         return self._next, nodes, sorted(self._removed)
 
     def restore(self, next_id: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:

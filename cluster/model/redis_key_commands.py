@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from math import inf
+
+from msgspec import Struct, field
 
 from cluster.model.command_table import CATALOGUE, command
 
@@ -11,19 +12,19 @@ DEADLINE_MS_MAX = 2**63 - 1
 
 
 @command(CATALOGUE, 235, since=6)
-class ChangeKeys:
+class ChangeKeys(Struct, frozen=True):
     """Apply one action to each of the named keys that meets all `conditions`."""
 
     action: str
     """One of "set", "delete" (both for strings only) and "expire", which changes only the deadline."""
-    names: list[str] = field(hash=False)
+    names: list[str]
     value: bytes = b""
     deadline: str = "never"
     """How the new deadline is found: "never", "keep", "at" `deadline_ms`, `deadline_ms` "after" now, or "extend"
     the current one by `deadline_ms`, unless that would expire the key.
     """
     deadline_ms: int = 0
-    conditions: list[str] = field(default_factory=list, hash=False)
+    conditions: list[str] = field(default_factory=list)
     """Any of "absent", "present", "equal" (the value is `token`), "persistent" (no deadline),
     "volatile" (has one), and "later" or "earlier" (the new deadline and the current one).
     """
@@ -32,31 +33,31 @@ class ChangeKeys:
     """Whether the outcome includes the first key's previous value."""
     topic_id: int = 0
     """The topic whose deadline changes, or 0 for strings."""
-    request: list[int] = field(default_factory=list, hash=False)
+    request: list[int] = field(default_factory=list)
     """[node, incarnation, number]. A repeated request is not applied again."""
     log_time_ms: int = 0
 
 
 @command(CATALOGUE, 236, since=6)
-class ExpireKeys:
+class ExpireKeys(Struct, frozen=True):
     """Advance the log time and remove the strings that have expired. Expired topics can then be deleted."""
 
     log_time_ms: int
 
 
 @command(CATALOGUE, 280, since=7)
-class MoveStrings:
+class MoveStrings(Struct, frozen=True):
     """Create the strings' own Raft group, after which those in the catalogue no longer change."""
 
     is_done: bool
     """Whether that group has them all, so that the catalogue drops them."""
-    avoid: list[int] = field(hash=False)
+    avoid: list[int]
     """Nodes that are down. They get replicas only as a last resort."""
     log_time_ms: int
 
 
 @command(CATALOGUE, 281, since=7)
-class RewindTime:
+class RewindTime(Struct, frozen=True):
     """Move the catalogue's log time back, after a clock error, and with it the deadlines that are near."""
 
     log_time_ms: int

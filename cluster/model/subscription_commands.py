@@ -3,34 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import field
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.model.command_table import CATALOGUE, command
 
 
 @command(CATALOGUE, 35, since=5)
-class Subscribe:
+class Subscribe(Struct, frozen=True):
     """Create a shared subscription unless one with the same settings exists."""
 
     topic: str
     name: str
-    settings: Mapping[str, Any] = field(hash=False)
+    settings: Mapping[str, Any]
     log_time_ms: int
 
 
 @command(CATALOGUE, 40, since=6)
-class ChangeSubscription:
+class ChangeSubscription(Struct, frozen=True):
     """Change the dead-letter settings of a shared subscription."""
 
     topic: str
     name: str
-    settings: Mapping[str, Any] = field(hash=False)
+    settings: Mapping[str, Any]
     log_time_ms: int
 
 
 @command(CATALOGUE, 36, since=5)
-class Unsubscribe:
+class Unsubscribe(Struct, frozen=True):
     """Delete a shared subscription and its backlog."""
 
     topic: str
@@ -39,7 +40,7 @@ class Unsubscribe:
 
 
 @command(CATALOGUE, 37, since=5)
-class RegisterConsumer:
+class RegisterConsumer(Struct, frozen=True):
     """Add a consumer to an ephemeral subscription."""
 
     subscription_id: int
@@ -49,7 +50,7 @@ class RegisterConsumer:
 
 
 @command(CATALOGUE, 38, since=5)
-class UnregisterConsumer:
+class UnregisterConsumer(Struct, frozen=True):
     """Remove a consumer from an ephemeral subscription."""
 
     subscription_id: int
@@ -62,7 +63,7 @@ class UnregisterConsumer:
 
 
 @command(CATALOGUE, 39, since=5)
-class ExpireSubscription:
+class ExpireSubscription(Struct, frozen=True):
     """Delete an unused ephemeral subscription, unless a consumer has registered in the meantime."""
 
     subscription_id: int

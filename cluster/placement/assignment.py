@@ -10,8 +10,10 @@ the group may still need it for a quorum.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
 from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 INITIAL_REPLICAS_MAX = 7
 """Maximum initial replicas of a Raft group. Replicas added later have higher ids."""
@@ -31,8 +33,7 @@ class Replica(NamedTuple):
     """True for a voter, False for a learner."""
 
 
-@dataclass(frozen=True, slots=True)
-class Assignment:
+class Assignment(Struct, frozen=True):
     initial: tuple[Replica, ...]
     """The members that the group began with."""
     target: tuple[Replica, ...]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from plait.wire.partitioning import partition_for_key
 from replication.runtime.environment import Buffer
@@ -46,8 +47,7 @@ class PartitionChooser:
         self._sent_bytes = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Leader:
+class Leader(Struct, frozen=True):
     """The last known leader of a Raft group."""
 
     node_id: int
@@ -100,15 +100,13 @@ SEARCH_MS = 5_000
 """How long to search for a leader before failing the client's request."""
 
 
-@dataclass(frozen=True, slots=True)
-class TryNode:
+class TryNode(Struct, frozen=True):
     """The search should try this node next."""
 
     node: int
 
 
-@dataclass(frozen=True, slots=True)
-class Backoff:
+class Backoff(Struct, frozen=True):
     """The search has tried all nodes and should wait before the next round."""
 
     backoff_ms: int

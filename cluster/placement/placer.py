@@ -6,8 +6,9 @@ Placement prefers nodes that are up, so that a new group can start, then distinc
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
+
+from msgspec import Struct
 
 from cluster.placement.assignment import Placement
 
@@ -17,8 +18,7 @@ METADATA_VOTERS_MAX = 5
 """Maximum voters in the metadata group. All other nodes are learners."""
 
 
-@dataclass(slots=True)
-class NodeLoad:
+class NodeLoad(Struct):
     """A candidate node for replicas, with its rack and load."""
 
     node: int

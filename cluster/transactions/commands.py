@@ -6,6 +6,8 @@ requests: numbers 175 to 177 and 179.
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from cluster.model.command_table import CommandTable, command
 
 TRANSACTION_COMMAND = 45
@@ -14,7 +16,7 @@ TRANSACTION_COMMANDS = CommandTable(first_byte=TRANSACTION_COMMAND, omits_defaul
 
 
 @command(TRANSACTION_COMMANDS, 1)
-class BeginTransaction:
+class BeginTransaction(Struct, frozen=True):
     """Begin a transaction and fence the previous producer with this transactional id."""
 
     name: str
@@ -27,7 +29,7 @@ class BeginTransaction:
 
 
 @command(TRANSACTION_COMMANDS, 2)
-class JoinTransaction:
+class JoinTransaction(Struct, frozen=True):
     """Add Raft groups as participants, so that they receive the transaction's outcome."""
 
     name: str
@@ -38,7 +40,7 @@ class JoinTransaction:
 
 
 @command(TRANSACTION_COMMANDS, 3)
-class EndTransaction:
+class EndTransaction(Struct, frozen=True):
     """Commit or abort a transaction, unless its outcome is already decided."""
 
     name: str
@@ -51,7 +53,7 @@ class EndTransaction:
 
 
 @command(TRANSACTION_COMMANDS, 4)
-class FinishTransaction:
+class FinishTransaction(Struct, frozen=True):
     """Record that all participants have applied the transaction's outcome."""
 
     name: str
@@ -61,7 +63,7 @@ class FinishTransaction:
 
 
 @command(TRANSACTION_COMMANDS, 5)
-class StageOffsets:
+class StageOffsets(Struct, frozen=True):
     """Stage a stream subscription's offsets, which take effect if the transaction commits."""
 
     producer_id: int
@@ -78,7 +80,7 @@ class StageOffsets:
 
 
 @command(TRANSACTION_COMMANDS, 6)
-class SettleOffsets:
+class SettleOffsets(Struct, frozen=True):
     """Apply or discard the staged offsets of a transaction that has ended."""
 
     producer_id: int
@@ -91,7 +93,7 @@ class SettleOffsets:
 
 
 @command(TRANSACTION_COMMANDS, 175)
-class InitProducer:
+class InitProducer(Struct, frozen=True):
     """Give a Kafka producer an epoch and fence the previous producer, without beginning a transaction."""
 
     name: str
@@ -106,7 +108,7 @@ class InitProducer:
 
 
 @command(TRANSACTION_COMMANDS, 176)
-class ExtendTransaction:
+class ExtendTransaction(Struct, frozen=True):
     """Add Raft groups to a Kafka producer's transaction, beginning its next one if none is ongoing."""
 
     name: str
@@ -117,7 +119,7 @@ class ExtendTransaction:
 
 
 @command(TRANSACTION_COMMANDS, 177)
-class CompleteTransaction:
+class CompleteTransaction(Struct, frozen=True):
     """Commit or abort a Kafka producer's latest transaction."""
 
     name: str
@@ -128,7 +130,7 @@ class CompleteTransaction:
 
 
 @command(TRANSACTION_COMMANDS, 178)
-class OpenOffsets:
+class OpenOffsets(Struct, frozen=True):
     """Open a Kafka producer's transaction on a group coordinator, so that it can stage offsets there."""
 
     producer_id: int
@@ -138,7 +140,7 @@ class OpenOffsets:
 
 
 @command(TRANSACTION_COMMANDS, 179)
-class StageGroupOffsets:
+class StageGroupOffsets(Struct, frozen=True):
     """Stage a Kafka group's offsets in the open transaction of a producer's epoch."""
 
     producer_id: int

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
 import cbor2
+from msgspec import Struct, field
 
 from cluster.consumer_groups.limits import LIMITS
 from cluster.transactions.commands import (
@@ -98,8 +98,7 @@ class Outcome(NamedTuple):
     reason: str
 
 
-@dataclass(slots=True)
-class Transaction:
+class Transaction(Struct):
     """The latest transaction of a transactional id."""
 
     producer_id: int

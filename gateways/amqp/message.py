@@ -6,12 +6,12 @@ the bytes that were published. Those with a meaning in Plait are also stored und
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 import msgspec
+from msgspec import Struct
 
 from gateways.amqp.deaths import death_headers
 from gateways.amqp.errors import AmqpError, Code
@@ -43,8 +43,7 @@ _OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
 _RESERVED_PREFIXES = ("plait.", "amqp.")
 
 
-@dataclass(frozen=True, slots=True)
-class Incoming:
+class Incoming(Struct, frozen=True):
     """What the properties of a published message mean to the broker."""
 
     headers: bytes
@@ -57,8 +56,7 @@ class Incoming:
     reply_to: bytes | None
 
 
-@dataclass(frozen=True, slots=True)
-class Envelope:
+class Envelope(Struct, frozen=True):
     """All of a delivered message except its body."""
 
     exchange: str

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 
-@dataclass(slots=True)
-class ListenerCounters:
+class ListenerCounters(Struct):
     """Totals since the listener started. Fields ending in `_now` are gauges."""
 
     connections_now: int = 0

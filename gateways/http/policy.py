@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from gateways.common.http.hosts import host_name, is_trusted_host
 from gateways.common.http.messages import Headers
 from gateways.http.responses import Refusal
 
 
-@dataclass(frozen=True, slots=True)
-class ConsolePolicy:
+class ConsolePolicy(Struct, frozen=True):
     mode: str = "auto"
     """The `console` setting: "auto", "on" or "off"."""
     loopback: bool = False

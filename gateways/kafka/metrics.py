@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from node.monitoring.prometheus import Metric, Page
 
@@ -16,8 +17,7 @@ INVALID = Metric(
 )
 
 
-@dataclass(slots=True)
-class Counters:
+class Counters(Struct):
     """Totals of one listener."""
 
     requests: Counter[str] = field(default_factory=Counter)

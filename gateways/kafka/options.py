@@ -1,12 +1,11 @@
 """The settings of the Kafka gateway, which handlers read as `request.session.options`."""
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 LISTENERS = ("kafka", "kafka_internal")
 
 
-@dataclass(frozen=True, slots=True)
-class KafkaOptions:
+class KafkaOptions(Struct, frozen=True):
     listener: str = "kafka"
     """The listener's name. Its clients are given the addresses of the other nodes' listeners of that name."""
     advertised_host: str = ""

@@ -19,9 +19,10 @@ protocol guide in snake case.
 from __future__ import annotations
 
 import ast
-from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
+
+from msgspec import Struct, field
 
 from gateways.kafka.errors import Scope
 
@@ -41,8 +42,7 @@ _ZEROS: dict[str, Any] = {
 }
 
 
-@dataclass(slots=True)
-class Field:
+class Field(Struct):
     name: str
     kind: str
     """A scalar type or STRUCT. For an array, the type of its elements."""

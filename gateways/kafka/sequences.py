@@ -9,8 +9,9 @@ retry starts a new run. Once the first batch is stored, the partition itself enf
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass
 from functools import partial
+
+from msgspec import Struct
 
 from gateways.kafka.errors import Code, Scope, code_of
 from node.broker import Published
@@ -34,8 +35,7 @@ _RETRIED = frozenset(
 Publish = Callable[[], Promise[Published]]
 
 
-@dataclass(slots=True)
-class _Run:
+class _Run(Struct):
     first: Promise[Published]
     last: Promise[Published]
     expected: tuple[int, int, int]

@@ -11,11 +11,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from decimal import Decimal
 from difflib import get_close_matches
 from enum import IntEnum
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.model import kafka_configs
 from cluster.model.features import LEVEL_6
@@ -44,8 +45,7 @@ class Type(IntEnum):
     LIST = 7
 
 
-@dataclass(frozen=True, slots=True)
-class Config:
+class Config(Struct, frozen=True):
     kind: Type
     default: str
     parse: Callable[[str], Any]

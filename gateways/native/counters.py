@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import field
 
 from gateways.common.counters import ListenerCounters
 
 
-@dataclass(slots=True)
 class Counters(ListenerCounters):
     """Totals since the gateway started."""
 

@@ -8,8 +8,9 @@ gateway, validates batches.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from gateways.native.context import SessionContext
 from node.broker import Published
@@ -26,8 +27,7 @@ would keep the whole buffer in memory.
 """
 
 
-@dataclass(slots=True)
-class _PendingPublish:
+class _PendingPublish(Struct):
     correlation: int
     promise: Promise[Published]
     size_bytes: int

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
 from functools import partial
 from weakref import WeakValueDictionary
 
 import trio
+from msgspec import Struct
 
 from gateways.redis.arguments import integer
 from gateways.redis.entry import entry_reply
@@ -22,8 +22,7 @@ from plait.wire.errors import PlaitError
 from replication.runtime.coroutines import move_to_task
 
 
-@dataclass(slots=True)
-class _Source:
+class _Source(Struct):
     """One stream of a read."""
 
     access: GroupAccess

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from node.monitoring.prometheus import Metric, Page
 
@@ -11,8 +12,7 @@ COMMANDS = Metric("redis_commands_total", "counter", "Redis commands.", ("comman
 ERRORS = Metric("redis_errors_total", "counter", "Error replies to Redis commands.", ("code",))
 
 
-@dataclass(slots=True)
-class Counters:
+class Counters(Struct):
     commands: Counter[str] = field(default_factory=Counter)
     errors: Counter[str] = field(default_factory=Counter)
 

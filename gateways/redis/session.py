@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
+import msgspec
 import trio
+from msgspec import Struct
 
 from cluster.admission.input_budget import LARGE_TRANSACTION_BYTES, TRANSACTION_SHARE
 from gateways.common.limits import ListenerLimits
@@ -40,8 +42,7 @@ HTTP_WORDS = (b"POST", b"HOST:")
 QUEUED = b"+QUEUED\r\n"
 
 
-@dataclass(slots=True)
-class Context:
+class Context(Struct):
     """What the sessions of a listener share."""
 
     env: Environment
@@ -51,13 +52,13 @@ class Context:
     table: CommandTable
     started_ns: int
     port: int = 0
-    counters: Counters = field(default_factory=Counters)
-    sessions: dict[int, Session] = field(default_factory=dict)
-    states: dict[object, Any] = field(default_factory=dict)
+    counters: Counters = msgspec.field(default_factory=Counters)
+    sessions: dict[int, Session] = msgspec.field(default_factory=dict)
+    states: dict[object, Any] = msgspec.field(default_factory=dict)
     unread_bytes: int = 0
     """The output that waits in full write buffers."""
     trailing_commands: int = 0
-    large_transactions: WeakKeyDictionary[Transaction, int] = field(default_factory=WeakKeyDictionary)
+    large_transactions: WeakKeyDictionary[Transaction, int] = msgspec.field(default_factory=WeakKeyDictionary)
 
 
 class Request:

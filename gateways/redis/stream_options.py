@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError
@@ -14,8 +14,7 @@ APPROXIMATE_LIMIT = 10_000
 """The most entries that a trim with `~` removes if it has no LIMIT, as in Redis."""
 
 
-@dataclass(slots=True)
-class WriteOptions:
+class WriteOptions(Struct):
     end: int = 2
     """The position of the first argument that is not an option."""
     trim: Trim | None = None

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 from functools import partial
 
 import trio
+from msgspec import Struct
 
 from gateways.redis.arguments import integer
 from gateways.redis.entry import encode_entries
@@ -99,8 +99,7 @@ async def xlen(request: Request) -> Reply:
     return 0 if info is None else info.length
 
 
-@dataclass(slots=True)
-class _Cursor:
+class _Cursor(Struct):
     key: bytes
     first_id: int
     count: int

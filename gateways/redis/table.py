@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from gateways.redis.errors import RedisError, text, wrong_arity
 from gateways.redis.replies import Reply, Status
@@ -26,8 +28,7 @@ class OverlapKind(IntEnum):
     PUBLISH = 6
 
 
-@dataclass(frozen=True, slots=True)
-class Command:
+class Command(Struct, frozen=True):
     handler: Callable[[Any], Reply]
     """Takes a `Request`, and returns a reply, a Promise of one or a coroutine."""
     arity: int

@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Mapping
-from dataclasses import dataclass
 from hashlib import md5
 from typing import NamedTuple
 
 import msgspec
+from msgspec import Struct
 
 from plait.wire.batch import Record
 from plait.wire.headers import delivery
@@ -54,8 +54,7 @@ class Attribute(NamedTuple):
         return self.data_type.startswith("Binary")
 
 
-@dataclass(slots=True)
-class Message:
+class Message(Struct):
     message_id: str
     body: bytes
     """UTF-8 without a forbidden character."""

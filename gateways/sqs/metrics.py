@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from node.monitoring.prometheus import Metric, Page
 
@@ -14,8 +15,7 @@ UNDELIVERABLE = Metric(
 )
 
 
-@dataclass(slots=True)
-class Counters:
+class Counters(Struct):
     requests: Counter[tuple[str, str]] = field(default_factory=Counter)
     errors: Counter[str] = field(default_factory=Counter)
     undeliverable: Counter[str] = field(default_factory=Counter)

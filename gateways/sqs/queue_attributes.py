@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
+from msgspec import Struct
 
 from cluster.model.topic_settings import KEEPS_UNMOVED, LEASE_MS_MIN
 from gateways.sqs.errors import AwsError
@@ -50,8 +50,7 @@ _SETTINGS = {"DelaySeconds": "delay_ms", "MessageRetentionPeriod": "max_age_ms",
 SETTABLE = frozenset((*_RANGES, *_CHOICES, *_OPTIONAL))
 
 
-@dataclass(frozen=True, slots=True)
-class Attributes:
+class Attributes(Struct, frozen=True):
     """The valid attributes of a request."""
 
     values: dict[str, str]

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from urllib.parse import quote
 
 import msgspec
 import structlog
+from msgspec import Struct, field
 
 from cluster.auth.principal import Principal
 from gateways.common.counters import ListenerCounters
@@ -44,8 +44,7 @@ class QueueParams(Params):
     queue_url: str
 
 
-@dataclass(slots=True)
-class Context:
+class Context(Struct):
     """What all requests to one gateway share."""
 
     env: Environment

@@ -6,10 +6,11 @@ import hmac
 import re
 from calendar import timegm
 from collections.abc import Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
 from urllib.parse import parse_qsl, quote
+
+from msgspec import Struct
 
 from gateways.sqs.errors import AwsError
 
@@ -31,8 +32,7 @@ _SLASHES = re.compile("//+")
 _BLANKS = re.compile(r"[ \t]+")
 
 
-@dataclass(frozen=True, slots=True)
-class Signature:
+class Signature(Struct, frozen=True):
     """What a request claims. Nothing in it can be trusted before `verify` returns."""
 
     key_id: str

@@ -7,16 +7,14 @@ A field that does not apply is UNSET, which is falsy and is omitted from the map
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Struct, UnsetType
 
 from node.state.redrive import TaskRecord
 
 
-@dataclass(frozen=True, slots=True)
-class Stuck:
+class Stuck(Struct, frozen=True):
     """One reason why messages are not moving. `code` is stable; the sentences may change."""
 
     code: str
@@ -26,8 +24,7 @@ class Stuck:
     """It is "info" if the messages wait because of a setting or delivery option."""
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionInfo:
+class PartitionInfo(Struct, frozen=True):
     """Stats of one partition of a topic or queue."""
 
     partition: int
@@ -49,8 +46,7 @@ class PartitionInfo:
     subscription_discarded: dict[str, dict[str, int]] | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class TopicInfo:
+class TopicInfo(Struct, frozen=True):
     """A topic or queue with its settings and partitions."""
 
     name: str
@@ -66,8 +62,7 @@ class TopicInfo:
     """About the replication factor that a create or resize request asked for."""
 
 
-@dataclass(frozen=True, slots=True)
-class SubscriptionInfo:
+class SubscriptionInfo(Struct, frozen=True):
     """A stream subscription or Redis group with its lag, or a shared subscription with its backlog."""
 
     subscription: str
@@ -86,8 +81,7 @@ class SubscriptionInfo:
     stuck: list[Stuck] | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class SettingInfo:
+class SettingInfo(Struct, frozen=True):
     """A cluster-wide setting. `over` says what overrides it."""
 
     name: str
@@ -99,8 +93,7 @@ class SettingInfo:
     over: str
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicaLag:
+class ReplicaLag(Struct, frozen=True):
     """A follower that has not caught up with its leader."""
 
     partition: str
@@ -110,8 +103,7 @@ class ReplicaLag:
     """Either "behind" or "unreachable". An unreachable follower may lack no entry yet."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeStatus:
+class NodeStatus(Struct, frozen=True):
     """One node. The optional fields are set only if the node responded (`heard`)."""
 
     node: int
@@ -141,8 +133,7 @@ class NodeStatus:
     disk_free_bytes: int | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class UnhealthyPartition:
+class UnhealthyPartition(Struct, frozen=True):
     """A partition with `problems`: "no leader", "too few replicas" or "move deferred"."""
 
     partition: str
@@ -153,8 +144,7 @@ class UnhealthyPartition:
     wanted: int
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterStatus:
+class ClusterStatus(Struct, frozen=True):
     """The status of every node, collected by the node that received the request (`asked_node`)."""
 
     cluster_id: str
@@ -176,15 +166,13 @@ class ClusterStatus:
     """The first of those partitions, worst first."""
 
 
-@dataclass(frozen=True, slots=True)
-class GroupSummary:
+class GroupSummary(Struct, frozen=True):
     name: str
     members: int
     topics: list[str]
 
 
-@dataclass(frozen=True, slots=True)
-class GroupMember:
+class GroupMember(Struct, frozen=True):
     member: str
     client: str
     session_ms: int
@@ -192,8 +180,7 @@ class GroupMember:
     generation: int
 
 
-@dataclass(frozen=True, slots=True)
-class GroupPartition:
+class GroupPartition(Struct, frozen=True):
     """A partition's current owner, its owner after the rebalance, and its committed offset (-1 if none)."""
 
     partition: int
@@ -202,27 +189,23 @@ class GroupPartition:
     position: int
 
 
-@dataclass(frozen=True, slots=True)
-class GroupTopic:
+class GroupTopic(Struct, frozen=True):
     name: str
     partitions: list[GroupPartition]
 
 
-@dataclass(frozen=True, slots=True)
-class GroupInfo:
+class GroupInfo(Struct, frozen=True):
     name: str
     members: list[GroupMember]
     topics: list[GroupTopic]
 
 
-@dataclass(frozen=True, slots=True)
-class TopicPartition:
+class TopicPartition(Struct, frozen=True):
     name: str
     partition: int
 
 
-@dataclass(frozen=True, slots=True)
-class TransactionInfo:
+class TransactionInfo(Struct, frozen=True):
     """A transaction and the partitions it has joined. `why` is the abort reason."""
 
     name: str
@@ -236,8 +219,7 @@ class TransactionInfo:
     user: str | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class RedriveProgress:
+class RedriveProgress(Struct, frozen=True):
     """Progress of a redrive in one partition."""
 
     partition: int
@@ -254,8 +236,7 @@ class RedriveProgress:
     """The latest move tasks, newest first. Unset if there were none."""
 
 
-@dataclass(frozen=True, slots=True)
-class PeekedMessage:
+class PeekedMessage(Struct, frozen=True):
     """A message and its delivery state. `headers` is still encoded."""
 
     offset: int
@@ -275,8 +256,7 @@ class PeekedMessage:
     expires_at_ms: int | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class PeekPage:
+class PeekPage(Struct, frozen=True):
     """A page of messages. `after` is the next page's (priority, offset), or None at the end."""
 
     messages: list[PeekedMessage]
@@ -284,8 +264,7 @@ class PeekPage:
     records_read: int
 
 
-@dataclass(frozen=True, slots=True)
-class PendingRange:
+class PendingRange(Struct, frozen=True):
     """Consecutive offsets that were delivered together to one consumer and are not yet acknowledged."""
 
     first: int
@@ -298,16 +277,14 @@ class PendingRange:
     deadline_ms: int | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class PendingPage:
+class PendingPage(Struct, frozen=True):
     """A page of unacknowledged offset ranges. `after` is the cursor for the next page, or None at the end."""
 
     ranges: list[PendingRange]
     after: tuple[int, int] | None
 
 
-@dataclass(frozen=True, slots=True)
-class TraceEvent:
+class TraceEvent(Struct, frozen=True):
     """One event in a message's delivery history."""
 
     at_ms: int
@@ -319,8 +296,7 @@ class TraceEvent:
     queue: str | UnsetType = UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class MessageTrace:
+class MessageTrace(Struct, frozen=True):
     """A message's history. It may lack events before `known_since_ms` or acks before `acks_since_ms`."""
 
     state: str

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from functools import wraps
 from typing import Concatenate, ParamSpec, TypeVar
+
+from msgspec import Struct
 
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
@@ -20,8 +21,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerContext:
+class BrokerContext(Struct, frozen=True):
     """The parts of a node that the broker's services share."""
 
     metadata: Metadata

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.leader_lookup import Leader
@@ -14,8 +15,7 @@ from replication.runtime.promise import Promise
 from replication.storage.store import Store
 
 
-@dataclass(frozen=True, slots=True)
-class Endpoint:
+class Endpoint(Struct, frozen=True):
     """The advertised address of one listener of a node."""
 
     node_id: int

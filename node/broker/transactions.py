@@ -7,11 +7,10 @@ there, so it can end the transaction everywhere after any crash.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from msgspec import convert
+from msgspec import Struct, convert
 
 from cluster.model.features import LEVEL_5, LEVEL_7, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
@@ -35,8 +34,7 @@ from node.state.commands import transactions
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 
 
-@dataclass(frozen=True, slots=True)
-class TransactionKey:
+class TransactionKey(Struct, frozen=True):
     """Identifies a transaction by its transactional id and the result of `begin`."""
 
     name: str

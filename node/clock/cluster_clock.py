@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from replication.runtime.environment import NS_PER_MS, Clock
 
@@ -12,8 +12,7 @@ STEP_MS = 15_000
 """A larger error of a log's time is corrected in one step."""
 
 
-@dataclass(slots=True)
-class ClockStatus:
+class ClockStatus(Struct):
     """How far the node's time can be trusted. `ClockMonitor` keeps it current."""
 
     is_agreed: bool = False

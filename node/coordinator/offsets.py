@@ -20,12 +20,14 @@ epoch is rejected, so a reader that missed a seek cannot undo it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
 from functools import partial
 from struct import Struct
 from typing import Any
 
 import cbor2
+import msgspec
+from msgspec import field
+from msgspec.structs import replace
 
 from cluster.consumer_groups.limits import LIMITS
 from cluster.model.command_table import CommandUnknown
@@ -78,8 +80,7 @@ Annotation = tuple[int, str]
 NO_ANNOTATION: Annotation = (-1, "")
 
 
-@dataclass(frozen=True, slots=True)
-class CommitOffsets:
+class CommitOffsets(msgspec.Struct, frozen=True):
     """Command that sets a subscription's offsets in one topic."""
 
     subscription: str
@@ -94,15 +95,13 @@ class CommitOffsets:
     """One for each position if a Kafka client commits, otherwise empty. Needs feature level 6."""
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetTopic:
+class ForgetTopic(msgspec.Struct, frozen=True):
     """Command that removes all offsets of a deleted topic."""
 
     topic_id: int
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetSubscription:
+class ForgetSubscription(msgspec.Struct, frozen=True):
     """Command that removes a subscription's offsets in one topic or in all topics."""
 
     subscription: str
@@ -199,8 +198,7 @@ def _encode_name(subscription: str) -> bytes:
     return name
 
 
-@dataclass(slots=True)
-class _KafkaState:
+class _KafkaState(msgspec.Struct):
     """The additional state of a subscription that a Kafka client has committed to."""
 
     expires: bool

@@ -11,11 +11,12 @@ transaction coordinator has opened here.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
 from math import inf
 from typing import Any
 
 import cbor2
+from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.consumer_groups.commands import CommitAsMember
 from cluster.consumer_groups.kafka.classic import ClassicGroups
@@ -42,8 +43,7 @@ STAGED_RETRY_MS = 50
 """Retry delay suggested to a reader while an open transaction may still change its committed offsets."""
 
 
-@dataclass(slots=True)
-class _Staged:
+class _Staged(Struct):
     """The offset commits staged by one transaction."""
 
     epoch: int

@@ -7,7 +7,8 @@ leader through the RPCs in node/rpc/consumer_groups.py.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
@@ -26,8 +27,7 @@ from replication.runtime.environment import Clock
 from replication.runtime.promise import rejected
 
 
-@dataclass(frozen=True, slots=True)
-class _OpenCoordinator:
+class _OpenCoordinator(Struct, frozen=True):
     replica: int
     coordinator: Coordinator
 

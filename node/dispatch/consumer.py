@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from node.delivery.lease_owners import NO_DEADLINE_MS, connection_of
 from node.dispatch.poison_isolation import Isolation
@@ -43,8 +44,7 @@ class DispatchOptions(NamedTuple):
 DEFAULT_DISPATCH_OPTIONS = DispatchOptions()
 
 
-@dataclass(slots=True)
-class Consumer:
+class Consumer(Struct):
     """One consumer of one subscription, at one partition."""
 
     consumer_id: str
@@ -85,8 +85,7 @@ Delivered = tuple[int, int]
 NOTHING_DELIVERED: Delivered = (-1, -1)
 
 
-@dataclass(slots=True, eq=False)
-class Grant:
+class Grant(Struct, eq=False):
     """Records that the leader has selected to lease to a consumer."""
 
     consumer: Consumer

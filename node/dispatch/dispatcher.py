@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
 from typing import Any
 
 import structlog
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.delivery.subscription import LeaseItem, SharedSubscription
@@ -43,8 +44,7 @@ cheaper than a lease for each record.
 """
 
 
-@dataclass(slots=True)
-class _ConsumerPool:
+class _ConsumerPool(Struct):
     """The consumers of one subscription, in round-robin order."""
 
     shared: SharedSubscription
@@ -76,8 +76,7 @@ class _ConsumerPool:
         return gets if self.shared.others_have_uncommitted_acks(first.consumer_id) else [first, *gets]
 
 
-@dataclass(slots=True)
-class _PendingDelivery:
+class _PendingDelivery(Struct):
     """Leased records waiting to be delivered. `first` advances as they are read."""
 
     consumer_id: str

@@ -7,7 +7,7 @@ several records, none of them moves closer to its delivery limit, and each is is
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from node.delivery.record_state import SUSPICION_MAX
 
@@ -20,8 +20,7 @@ def isolation_ms(suspicion: int) -> int:
     return ISOLATION_MS << 2 * (min(suspicion, SUSPICION_MAX) - 1) if suspicion else 0
 
 
-@dataclass(slots=True)
-class Isolation:
+class Isolation(Struct):
     """Limits deliveries to one consumer so that it processes each suspected poison message alone."""
 
     retry_ms: int = 0

@@ -16,10 +16,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import Any
+
+from msgspec import Struct
 
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand, Waiter, combine_results, ignore_result
@@ -40,8 +41,7 @@ DeliverLease = Callable[[str, str, int, list[tuple[int, int, int]]], None]
 """Delivers leased records, given (consumer id, subscription, lease id, [(first, last, delivery count)])."""
 
 
-@dataclass(slots=True, eq=False)
-class SoftLease:
+class SoftLease(Struct, eq=False):
     """A lease kept only in the leader's memory, which saves a log write if it is acknowledged quickly."""
 
     grant: Grant

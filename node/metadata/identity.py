@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import sha256
 from struct import Struct
 
 import cbor2
+import msgspec
 import trio
+from msgspec import field
+from msgspec.structs import replace
 
 from plait.wire.errors import StorageDamaged
 from replication.peers.incarnations import Incarnation, trim_history
@@ -36,8 +38,7 @@ _CRC = Struct(">I")
 _TEMP_SUFFIX = ".tmp"
 
 
-@dataclass(frozen=True, slots=True)
-class PeerContact:
+class PeerContact(msgspec.Struct, frozen=True):
     """Which process start of this node last connected to which start of a peer. Detects rolled-back disks."""
 
     incarnation: Incarnation
@@ -46,8 +47,7 @@ class PeerContact:
     """This node's start count."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeIdentity:
+class NodeIdentity(msgspec.Struct, frozen=True):
     """What a node remembers about itself and its peers across restarts."""
 
     node_id: int

@@ -6,9 +6,9 @@ Addresses are also saved in the identity file, because a starting node needs a p
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 import structlog
+from msgspec.structs import replace
 
 from cluster.catalogue.machine import Catalogue
 from node.metadata.identity import IdentityFile

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 
 import structlog
 import trio
+from msgspec.structs import replace
 
 from node.metadata.identity import NodeIdentity
 from node.metadata.join import Address, ask_members

@@ -7,8 +7,9 @@ reading its local catalogue.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import astuple
 from typing import Any
+
+from msgspec.structs import astuple
 
 from cluster.catalogue.machine import ProducerBlock, Result, Value
 from cluster.catalogue.topics import Topic

@@ -9,13 +9,13 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from typing import Any
 
 import structlog
 import trio
+from msgspec.structs import replace
 
 from cluster.catalogue.cluster_settings import validate_change
 from cluster.catalogue.command_features import feature_to_propose

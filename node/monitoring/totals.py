@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from dataclasses import dataclass, field
 from typing import TypeVar
 
 import trio
+from msgspec import Struct, field
 
 from node.partition.actor import Partition
 from node.partition.counters import TrafficCounters
@@ -23,8 +23,7 @@ SLICE_PARTITIONS = 32
 """Number of items that `in_slices` processes between checks of the elapsed time."""
 
 
-@dataclass(slots=True)
-class PartitionSum:
+class PartitionSum(Struct):
     partitions: int = 0
     led: int = 0
     backlog_records: int = 0
@@ -63,8 +62,7 @@ class PartitionSum:
         self.traffic.add(other.traffic)
 
 
-@dataclass(slots=True)
-class ReplicaSum:
+class ReplicaSum(Struct):
     replicas: int = 0
     leaders: int = 0
     quiesced: int = 0

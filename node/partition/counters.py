@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 
-@dataclass(slots=True)
-class TrafficCounters:
+class TrafficCounters(Struct):
     """The counters of one partition, or the sum over several."""
 
     batches: int = 0

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
 from typing import Any
+
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
@@ -17,8 +19,7 @@ from node.state.machine import QUEUE_SUBSCRIPTION
 from replication.machine.interface import Role
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionStats:
+class PartitionStats(Struct, frozen=True):
     """The statistics of one partition, as reported by one replica."""
 
     partition: dict[str, Any]

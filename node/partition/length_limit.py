@@ -14,10 +14,12 @@ consumers, and then evicts from the head of the delivery order, whatever made it
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import groupby, repeat
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.admission.limits import PartitionLimits
 from cluster.model.features import LEVEL_7
@@ -52,8 +54,7 @@ EVICTIONS_PER_TURN_MAX = 64
 """Maximum EVICT commands that the leader proposes at once."""
 
 
-@dataclass(frozen=True, slots=True)
-class LengthLimit:
+class LengthLimit(Struct, frozen=True):
     """The limits that an AMQP client declared. None means that it declared none."""
 
     records: int | None

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from node.delivery.record_state import CRASHED, Loss
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Delivered
@@ -12,8 +13,7 @@ from replication.machine.interface import Range
 from replication.runtime.promise import Promise
 
 
-@dataclass(slots=True)
-class Published:
+class Published(Struct):
     """The result of a publish that a majority of replicas has synced."""
 
     partition: int
@@ -28,8 +28,7 @@ class Published:
     """A lower bound on the partition's first offset. It is exact for a new batch on the local leader."""
 
 
-@dataclass(slots=True)
-class Attach:
+class Attach(Struct):
     """Attach or reattach a consumer. Records leased to it after `delivered` are sent again."""
 
     consumer: Consumer
@@ -37,45 +36,39 @@ class Attach:
     promise: Promise[None] = field(default_factory=Promise)
 
 
-@dataclass(slots=True)
-class Detach:
+class Detach(Struct):
     """Detach consumers without releasing their leases."""
 
     consumers: list[str]
 
 
-@dataclass(slots=True)
-class Submit:
+class Submit(Struct):
     """Propose one command (see node/state/commands/). The promise resolves with its result."""
 
     command: list[Any]
     promise: Promise[Any] = field(default_factory=Promise)
 
 
-@dataclass(slots=True)
-class ClientGone:
+class ClientGone(Struct):
     """A client disconnected: drop its publishes that are waiting under backpressure."""
 
     client: str
 
 
-@dataclass(slots=True)
-class ClientsGone:
+class ClientsGone(Struct):
     """A node disconnected: drop the waiting publishes of all clients whose names start with `prefix`."""
 
     prefix: str
 
 
-@dataclass(slots=True)
-class DeadLettered:
+class DeadLettered(Struct):
     """Remove records from the pending dead letters, now that the dead-letter queue has stored them."""
 
     moved: Range
     promise: Promise[None] = field(default_factory=Promise)
 
 
-@dataclass(slots=True)
-class ConsumersGone:
+class ConsumersGone(Struct):
     """Detach consumers and requeue their leased records. Sent by the node that they were connected to."""
 
     consumers: list[str]
@@ -85,18 +78,15 @@ class ConsumersGone:
     loss: Loss = CRASHED
 
 
-@dataclass(slots=True)
-class NodesChanged:
+class NodesChanged(Struct):
     """A node restarted, died or was removed: release the leases of its former consumers."""
 
 
-@dataclass(slots=True)
-class PeerDown:
+class PeerDown(Struct):
     """A node became unreachable, and its clients may hold leases without a deadline."""
 
 
-@dataclass(slots=True)
-class SettingsChanged:
+class SettingsChanged(Struct):
     """The settings of the topic or queue changed."""
 
 
@@ -104,13 +94,11 @@ class SubscriptionsChanged:
     """The topic's shared subscriptions changed in the catalogue."""
 
 
-@dataclass(slots=True)
-class Poll:
+class Poll(Struct):
     """Wake the partition so that it leases available records and resumes paused deliveries."""
 
 
-@dataclass(slots=True)
-class Alarm:
+class Alarm(Struct):
     """The partition's timer fired."""
 
 

@@ -6,10 +6,11 @@ The state here covers publishes that are not committed yet. It is not replicated
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
 from typing import Any
+
+from msgspec import Struct, field
 
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
@@ -83,8 +84,7 @@ class BatchKind(IntEnum):
     """Messages that the queue has refused as full, to be stored only as dead letters."""
 
 
-@dataclass(slots=True)
-class Publish:
+class Publish(Struct):
     """A request to store one validated batch."""
 
     batch: Buffer

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_4, LEVEL_5, LEVEL_6

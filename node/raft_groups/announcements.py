@@ -7,10 +7,11 @@ sends all of it again after a reconnect. Nodes send nothing until one of them ad
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any
+
+from msgspec import Struct, field
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import LEVEL_6
@@ -37,8 +38,7 @@ LEADERSHIPS_MAX = 2_000
 Address = tuple[str, int]
 
 
-@dataclass(slots=True)
-class _Outbox:
+class _Outbox(Struct):
     """What one peer has not acknowledged yet."""
 
     groups: dict[int, None] = field(default_factory=dict)

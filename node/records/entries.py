@@ -12,11 +12,11 @@ which the checksum does not cover (Kafka protocol guide, "Record Batch").
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from struct import Struct
 from typing import Any
 
 import cbor2
+import msgspec
 
 from cluster.model.features import (
     FEATURES,
@@ -53,8 +53,7 @@ ENVELOPE_BYTES = _ENVELOPE.size
 _LENGTH = Struct(">I")
 
 
-@dataclass(slots=True)
-class Envelope:
+class Envelope(msgspec.Struct):
     """The header that the leader writes before a batch in its log entry."""
 
     version: int

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import structlog
 import trio
+from msgspec import Struct
 
 from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.kafka_configs import max_message_bytes, timestamp_limits_ms
@@ -126,8 +126,7 @@ def _check_timestamps(records: Iterable[Record], valid: range, first: int) -> No
             )
 
 
-@dataclass(slots=True)
-class _Job:
+class _Job(Struct):
     work: Callable[[int], Any]
     records: int
     size_bytes: int

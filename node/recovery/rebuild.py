@@ -9,8 +9,10 @@ again. Clients compare cluster ids before they reuse any of these.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
+
+from msgspec.structs import replace
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
 from cluster.catalogue.redis_keys import STRINGS_TOPIC

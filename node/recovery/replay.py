@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, contextmanager, suppress
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from cluster.catalogue.machine import Catalogue
 from node.coordinator.group_coordinator import CoordinatorState
@@ -23,8 +24,7 @@ from replication.storage.log import GroupLog
 from replication.storage.salvage import SalvagedStore
 
 
-@dataclass(slots=True)
-class SurvivingLog:
+class SurvivingLog(Struct):
     """One replica's log. It is replayed by one of the functions below."""
 
     store: SalvagedStore
@@ -68,8 +68,7 @@ class SurvivingLog:
             )
 
 
-@dataclass(slots=True)
-class ReplayedPartition:
+class ReplayedPartition(Struct):
     state: PartitionState
     source: SurvivingLog | None = None
     """None if no replica survives."""

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import Struct, field
 
 
-@dataclass(slots=True)
-class TopicReport:
+class TopicReport(Struct):
     name: str
     kind: str
     partitions: int
@@ -24,8 +23,7 @@ class TopicReport:
     aborted_messages: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class RewoundOffset:
+class RewoundOffset(Struct, frozen=True):
     group: str
     topic: str
     partition: int
@@ -33,8 +31,7 @@ class RewoundOffset:
     end: int
 
 
-@dataclass(slots=True)
-class Report:
+class Report(Struct):
     node_id: int
     cluster_id: str
     """The id of the new cluster."""

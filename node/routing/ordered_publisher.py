@@ -11,8 +11,9 @@ as long as the partition keeps storing them and the node has memory.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from cluster.admission.limits import IN_FLIGHT_BYTES
 from cluster.placement.leader_lookup import SEARCH_MS
@@ -33,8 +34,7 @@ from replication.runtime.environment import NS_PER_MS, Buffer
 from replication.runtime.promise import Promise
 
 
-@dataclass(slots=True, eq=False)
-class _Entry:
+class _Entry(Struct, eq=False):
     batch: Buffer
     header: BatchHeader
     flow: FlowControl

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
+
+from msgspec import Struct, field
 
 from cluster.admission.limits import NodePressure
 from cluster.model.features import LEVEL_7
@@ -65,8 +66,7 @@ class FlowControl(NamedTuple):
     """Whether the client never learns the result."""
 
 
-@dataclass(slots=True, eq=False)
-class PendingPublish:
+class PendingPublish(Struct, eq=False):
     """A publish that has not been acknowledged or rejected yet."""
 
     batch: Buffer

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+from msgspec import Struct
 
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
 from node.partition.consuming.orphaned_leases import owners_without_deadline
@@ -51,8 +52,7 @@ Item = tuple[int, list[LeasedRun] | PlaitError]
 """A consumer number with either the records to deliver to it or the error that detached it."""
 
 
-@dataclass(frozen=True, slots=True)
-class _RemoteConsumer:
+class _RemoteConsumer(Struct, frozen=True):
     group: int
     consumer: Consumer
 

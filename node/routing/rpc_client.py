@@ -7,9 +7,10 @@ transient error, a task tries the hinted leader and each replica, with backoff, 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import feature_error

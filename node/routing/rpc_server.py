@@ -8,9 +8,10 @@ cannot be stored. NotLeader errors carry the current leader and term.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+from msgspec import Struct
 
 from node.partition.mailbox import ClientGone, ClientsGone, Published
 from node.partition.publish import Publish
@@ -39,8 +40,7 @@ def remote_client_id(node: int, incarnation: int, client: str) -> str:
     return f"node {node}.{incarnation}/{client}"
 
 
-@dataclass(slots=True)
-class _ForwardedPublish:
+class _ForwardedPublish(Struct):
     """A publish from another node, with the ordered sequence it belongs to and the Raft term it expects."""
 
     stream: StreamNumber

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.group_offsets import GroupOffset, fetch_group_offsets
@@ -16,8 +17,7 @@ PAGE_OFFSETS = 2_000
 """A page ends with the group that brings it to this many offsets."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoredGroup:
+class StoredGroup(Struct, frozen=True):
     name: str
     offsets: list[GroupOffset]
     is_kafka: bool

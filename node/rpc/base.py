@@ -7,8 +7,9 @@ only remote calls are encoded.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast, dataclass_transform, get_args
+from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, get_args
+
+from msgspec import Struct
 
 from cluster.model.features import FIRST_FEATURE
 from node.coordinator.group_coordinator import Coordinator
@@ -44,13 +45,12 @@ class LocalReplicas(Protocol):
         """Return this node's replica of the strings, if it has one and `group` is theirs."""
 
 
-class Rpc(Generic[T]):
+class Rpc(Struct, Generic[T]):
     """A request to a Raft group's leader, with a result of type T. `rpc` sets the class variables.
 
     An RPC with an irregular layout overrides the methods that encode and decode it.
     """
 
-    __slots__ = ()
     KIND: ClassVar[int]
     SINCE: ClassVar[int]
     READ_ONLY: ClassVar[bool]
@@ -90,7 +90,6 @@ DECLARED: dict[int, type[Rpc[Any]]] = {}
 """Filled when registry.py imports the RPCs."""
 
 
-@dataclass_transform(frozen_default=True)
 def rpc(
     kind: int,
     encoding: Encoding = MESSAGE_PACK,
@@ -100,7 +99,7 @@ def rpc(
     idempotent: bool = True,
     wait_ms: int = 0,
 ) -> Callable[[Declared], Declared]:
-    """Make an RPC class a frozen dataclass, and register it under the wire number `kind`. Never reuse a number.
+    """Register an RPC class under the wire number `kind`. Never reuse a number.
 
     It is refused below the feature level `since`. A lost response leaves no unknown outcome if it is `read_only`,
     and is retried if it is `idempotent`.
@@ -108,11 +107,11 @@ def rpc(
 
     def register(declared: Declared) -> Declared:
         assert kind not in DECLARED, f"RPC number {kind} is taken"
-        cls: Any = dataclass(frozen=True, slots=True)(declared)
+        cls: Any = declared
         cls.KIND, cls.ENCODING, cls.SINCE, cls.WAIT_MS = kind, encoding, since, wait_ms
         cls.READ_ONLY, cls.IDEMPOTENT, cls.RESULT = read_only, idempotent, get_args(cls.__orig_bases__[0])[0]
         DECLARED[kind] = cls
-        return cast(Declared, cls)
+        return declared
 
     return register
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
 from typing import Any, Literal
 
 import cbor2
-from msgspec import msgpack
+from msgspec import Struct, msgpack
+from msgspec.structs import astuple
 
 from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
@@ -32,7 +32,7 @@ class Cbor:
     """The request's fields and the result as CBOR payloads, which can hold the 128-bit IDs of Redis streams."""
 
     def encode_request(self, request: Any) -> Response:
-        return [], [cbor2.dumps([getattr(request, each.name) for each in fields(request)])]
+        return [], [cbor2.dumps(astuple(request))]
 
     def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
         return kind(*cbor2.loads(bytes(payload)))
@@ -44,8 +44,7 @@ class Cbor:
         return _as(kind, cbor2.loads(bytes(payload)))
 
 
-@dataclass(frozen=True, slots=True)
-class Header:
+class Header(Struct, frozen=True):
     """The request's fields in order as the header."""
 
     payload: str = ""
@@ -55,9 +54,8 @@ class Header:
     result: Literal["payload", "header", "empty"] = "payload"
 
     def encode_request(self, request: Any) -> Response:
-        declared = fields(request)
-        header = [getattr(request, each.name) for each in declared if each.name != self.payload]
-        if self.omits_default and header[-1] == declared[-1].default:
+        header = [getattr(request, name) for name in request.__struct_fields__ if name != self.payload]
+        if self.omits_default and header[-1] == request.__struct_defaults__[-1]:
             header.pop()
         if not self.payload:
             return header, ()
@@ -66,7 +64,7 @@ class Header:
     def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
         if not self.payload:
             return kind(*header)
-        at = [each.name for each in fields(kind)].index(self.payload)
+        at = kind.__struct_fields__.index(self.payload)
         items = [tuple(each) if isinstance(each, list) else each for each in decode_plain(bytes(payload))]
         return kind(*header[:at], items, *header[at:])
 

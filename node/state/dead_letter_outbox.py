@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import chain
 from typing import Any, NamedTuple
 
 import trio
+from msgspec import Struct
 
 from cluster.model.dead_letter_counts import COUNTS, DeathCount, counted, counts_header, read_counts
 from cluster.model.names import RESERVED_CHARACTER
@@ -239,8 +239,7 @@ class Outbox:
         return outbox
 
 
-@dataclass(frozen=True, slots=True)
-class DeadLetterSource:
+class DeadLetterSource(Struct, frozen=True):
     """Where a batch of dead letters comes from."""
 
     queue: str

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from replication.machine.interface import NewerVersion
 
@@ -41,24 +42,21 @@ def incarnation_of(node: int, start: int) -> int:
     return node << NODE_BITS | start
 
 
-@dataclass(slots=True)
-class Stored:
+class Stored(Struct):
     """The result of a forwarded publish that was applied."""
 
     base_offset: int
     log_time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class Forgotten:
+class Forgotten(Struct, frozen=True):
     """The forwarded publish is too old to be remembered, so it may or may not have been stored."""
 
 
 FORGOTTEN = Forgotten()
 
 
-@dataclass(slots=True)
-class _Sender:
+class _Sender(Struct):
     """The recent publishes that one node forwarded between two of its restarts."""
 
     highest: int = 0

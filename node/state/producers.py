@@ -15,9 +15,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Protocol
+
+from msgspec import Struct
 
 from plait.wire.errors import OutcomeUnknown, ProducerFenced, SequenceOutOfOrder
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps, gather_steps
@@ -40,20 +41,17 @@ SNAPSHOT_FORMAT = 2
 """The newest snapshot format. Small tables use format 1, which older nodes can read."""
 
 
-@dataclass(frozen=True, slots=True)
-class New:
+class New(Struct, frozen=True):
     """The batch was not seen before and is in order."""
 
 
-@dataclass(frozen=True, slots=True)
-class Duplicate:
+class Duplicate(Struct, frozen=True):
     """The batch is already stored."""
 
     base_offset: int
 
 
-@dataclass(frozen=True, slots=True)
-class InFlight:
+class InFlight(Struct, frozen=True):
     """The batch is already proposed but not yet committed."""
 
     key: tuple[int, int, int]
@@ -84,8 +82,7 @@ class Sequenced(Protocol):
         """The number of records in the batch."""
 
 
-@dataclass(slots=True)
-class Producer:
+class Producer(Struct):
     """The epoch and recent batches of one idempotent producer."""
 
     epoch: int

@@ -23,8 +23,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
+
+from msgspec import Struct, field
 
 from node.state.dead_letter_outbox import GROUP_BITS, OUTBOX_PRODUCERS, Outbox
 from node.structures.ranges import Range, count
@@ -89,13 +90,12 @@ class TaskRecord(NamedTuple):
     """[reason, count] for the messages that could not be moved."""
 
 
-@dataclass(slots=True)
-class Redrive:
+class Redrive(Struct):
     """A partition's current or most recent redrive."""
 
     number: int = 0
     """The redrive's sequence number in this partition, or 0 if none has run."""
-    spec: RedriveSpec = RedriveSpec()  # noqa: RUF009 - a tuple
+    spec: RedriveSpec = RedriveSpec()
     scan_offset: int = 0
     """The next offset to scan."""
     end_offset: int = 0

@@ -9,8 +9,9 @@ full target does not delay the others. A target with a length limit can take its
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 from typing import Any, NamedTuple
+
+from msgspec import Struct
 
 from node.state.producers import SEQUENCES
 
@@ -42,8 +43,7 @@ class Route(NamedTuple):
     """The routing key of a record that has none: the source queue's name within its namespace."""
 
 
-@dataclass(slots=True)
-class RoutedRange:
+class RoutedRange(Struct):
     """Consecutive dead letters with the same targets."""
 
     entry: OutboxEntry

@@ -12,8 +12,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct, field
 
 from cluster.transactions.fences import Fences
 from cluster.transactions.serials import epoch_of, fences_epoch
@@ -56,8 +58,7 @@ RETRY_MS = 100
 """The retry delay suggested to a client that hits one of these limits."""
 
 
-@dataclass(slots=True)
-class OpenTransaction:
+class OpenTransaction(Struct):
     epoch: int
     """The serial."""
     opened_ms: int

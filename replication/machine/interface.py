@@ -7,7 +7,6 @@ of the number of replicas.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Protocol, TypeVar
 
@@ -70,8 +69,7 @@ Range = tuple[int, int]
 """Inclusive (first, last). Ranges in a list are sorted and neither adjacent nor overlapping."""
 
 
-@dataclass(frozen=True, slots=True)
-class Checkpoint:
+class Checkpoint(Struct, frozen=True):
     """A state machine snapshot that replaces the log up to `index`, except entries with still-needed messages."""
 
     index: int
@@ -88,8 +86,7 @@ class Role(Enum):
     """The replica is out of service because of damaged storage or an entry that cannot be applied."""
 
 
-@dataclass(frozen=True, slots=True)
-class RoleChange:
+class RoleChange(Struct, frozen=True):
     term: int
     role: Role
     ready: bool

@@ -11,8 +11,9 @@ Brief mismatches are normal while groups quiesce. Both nodes wake a bucket's gro
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from plait.wire.errors import BadRequest
 
@@ -32,8 +33,7 @@ def _finalise(z: int) -> int:
     return z ^ (z >> 31)
 
 
-@dataclass(frozen=True, slots=True)
-class NodeHeartbeat:
+class NodeHeartbeat(Struct, frozen=True):
     """The heartbeat that a node sends to each peer every `beat_ms`."""
 
     sequence: int

@@ -8,8 +8,9 @@ disk can reach any number by restarting.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 TOKEN_BITS = 32
 """Size of the random token drawn at each start."""
@@ -19,8 +20,7 @@ HISTORY_SENT_MAX = 192
 """Maximum number of past startups that a node lists in a handshake."""
 
 
-@dataclass(frozen=True, slots=True)
-class Incarnation:
+class Incarnation(Struct, frozen=True):
     """One startup of a node, numbered from 1. Number 0 means that no startup is known."""
 
     number: int

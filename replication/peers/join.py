@@ -12,8 +12,9 @@ whether it belongs to this cluster.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from replication.peers.auth import Authenticator
 from replication.peers.connection import receive_handshake, send_handshake
@@ -42,8 +43,7 @@ NODES_MAX = 64
 """Maximum nodes listed in a JOINED."""
 
 
-@dataclass(frozen=True, slots=True)
-class Join:
+class Join(Struct, frozen=True):
     """A node's request to join the cluster."""
 
     disk: int
@@ -68,8 +68,7 @@ class Join:
         return [*head, self.native, self.rack, self.features, self.cluster, self.node, self.extras]
 
 
-@dataclass(frozen=True, slots=True)
-class Joined:
+class Joined(Struct, frozen=True):
     """The response to a successful join."""
 
     version: int

@@ -17,12 +17,13 @@ The checksum covers kind, size, fields and raw bytes, since a corrupt commit ind
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import lru_cache
 from struct import Struct
 from typing import Any
 
 import cbor2
+import msgspec
+from msgspec import field
 
 from plait.wire.errors import BadRequest
 from plait.wire.native.frames import FrameReader, decode_plain, encode_frame, encode_plain
@@ -75,8 +76,7 @@ _CRC = Struct(">I")
 _LENGTH = Struct(">I")
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(msgspec.Struct, frozen=True):
     """The identity that a node presents in a handshake."""
 
     cluster_id: str
@@ -84,7 +84,7 @@ class Identity:
     """Starts at 1 and is never reused within a cluster."""
     store_incarnation: int
     """Number of times the node's store was opened. Decreases only if the disk is rolled back."""
-    past: Mapping[int, int] = field(default_factory=dict, hash=False)
+    past: Mapping[int, int] = field(default_factory=dict)
     """The random token drawn at each recent startup, by startup number. Lets peers detect a disk rollback."""
 
     @property
@@ -92,8 +92,7 @@ class Identity:
         return Incarnation(self.store_incarnation, self.past.get(self.store_incarnation, 0))
 
 
-@dataclass(frozen=True, slots=True)
-class Hello:
+class Hello(msgspec.Struct, frozen=True):
     """The dialer's first handshake message."""
 
     identity: Identity
@@ -122,8 +121,7 @@ class Hello:
         ]
 
 
-@dataclass(frozen=True, slots=True)
-class Welcome:
+class Welcome(msgspec.Struct, frozen=True):
     """The acceptor's response to HELLO."""
 
     version: int

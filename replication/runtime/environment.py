@@ -15,6 +15,7 @@ from random import Random
 from typing import Any, Protocol, TypeVar
 
 import trio.abc
+from msgspec import Struct
 
 from replication.runtime.turn import Turn
 
@@ -162,8 +163,7 @@ class Tasks(Protocol):
         """
 
 
-@dataclass(frozen=True, slots=True)
-class Memory:
+class Memory(Struct, frozen=True):
     """Memory used by this process and available on the machine. Both are 0 if unknown."""
 
     used_bytes: int

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from struct import Struct
 from typing import Any
+
+import msgspec
+from msgspec import field
 
 from plait.wire.errors import BadRequest, Overloaded, Unavailable
 from replication.machine.interface import Entry, Range
@@ -52,8 +55,7 @@ class TransferSettings:
     """Longest time that a transfer may pause log compaction, to bound disk usage."""
 
 
-@dataclass(slots=True)
-class TransferCounters:
+class TransferCounters(msgspec.Struct):
     state_bytes_sent: int = 0
     entry_bytes_sent: int = 0
     state_bytes_received: int = 0
@@ -144,8 +146,7 @@ def parse_ranges(skip: list[Any]) -> list[Range]:
     return ranges
 
 
-@dataclass(slots=True)
-class PartialState:
+class PartialState(msgspec.Struct):
     """A partly downloaded snapshot state."""
 
     index: int

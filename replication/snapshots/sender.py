@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+from msgspec import Struct
 
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.machine.interface import Entry, Range
@@ -24,8 +25,7 @@ from replication.storage.damage import StorageFailed
 from replication.storage.log import GroupLog
 
 
-@dataclass(slots=True)
-class _Upload:
+class _Upload(Struct):
     """One transfer to another node."""
 
     key: tuple[int, int]

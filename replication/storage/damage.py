@@ -13,8 +13,10 @@ both a later hard state and a later entry for the group. Those supersede the los
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
 from typing import Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from plait.wire.errors import StorageDamaged
 from replication.storage.wal_format import FORMAT_VERSION
@@ -53,8 +55,7 @@ class InstallRefused(Exception):
     """A received snapshot was not installed. The log is unchanged."""
 
 
-@dataclass(frozen=True, slots=True)
-class Damage:
+class Damage(Struct, frozen=True):
     """A range of a group's synced data that is corrupt or missing.
 
     The index range is inclusive, and is 0 to INDEX_UNKNOWN if unknown. Index 0 stands for the snapshot state.

@@ -7,7 +7,8 @@ unchanged, including checksums. A slice of a batch is a plain list and has to be
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from replication.machine.interface import Entry
 from replication.runtime.environment import Buffer
@@ -17,8 +18,7 @@ JOIN_BELOW_BYTES = 2_048
 """Payloads are joined into one buffer if their mean size is below this. Larger ones are not copied."""
 
 
-@dataclass(slots=True)
-class EncodedEntries:
+class EncodedEntries(Struct):
     """Entries in the WAL block encoding (see `wal_format`)."""
 
     group: int

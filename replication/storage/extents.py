@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from replication.storage.segments import Part
 
 
-@dataclass(slots=True)
-class Extent:
+class Extent(Struct):
     """A range of consecutive log indexes stored in one segment file."""
 
     part: Part

@@ -8,8 +8,9 @@ cannot destroy both.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from struct import Struct
+
+import msgspec
 
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import File
@@ -26,8 +27,7 @@ class UnreadableDirectory(Exception):
     """Both copies of a segment or snapshot file's table of contents are damaged."""
 
 
-@dataclass(frozen=True, slots=True)
-class DirectoryHeader:
+class DirectoryHeader(msgspec.Struct, frozen=True):
     """Identifies a segment or snapshot file and locates its directory (table of contents)."""
 
     magic: bytes

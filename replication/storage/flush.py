@@ -9,12 +9,12 @@ deletes the new segments. Entries that are no longer needed are not copied.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 
 import structlog
 import trio
+from msgspec import Struct, field
 
 from replication.machine.interface import Checkpoint, Entry, Range, Steps
 from replication.machine.time_slice import TimeSlice
@@ -45,8 +45,7 @@ RETRY_MS = 1_000
 THREAD_QUEUE = "flush"
 
 
-@dataclass(slots=True)
-class GroupCapture:
+class GroupCapture(Struct):
     """A point-in-time capture of one group's data for a flush."""
 
     log: GroupLog

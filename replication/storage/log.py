@@ -8,10 +8,10 @@ All metadata is in memory and changes only on the event loop.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 import trio
+from msgspec import Struct
 
 from plait.wire.errors import StorageDamaged
 from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Range
@@ -49,8 +49,7 @@ class CheckpointSource(Protocol):
         """Return the state as of the last applied entry, or None if unavailable. Called by WAL flushes."""
 
 
-@dataclass(frozen=True, slots=True)
-class LogStatistics:
+class LogStatistics(Struct, frozen=True):
     memory_bytes: int
     memory_entries: int
     segments: int

@@ -7,7 +7,8 @@ repaired, the file is renamed, so recovery ignores it but an operator can still 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from replication.runtime.environment import Disk
 from replication.storage.log import GroupLog
@@ -15,8 +16,7 @@ from replication.storage.recovery import DAMAGED_SUFFIX
 from replication.storage.snapshots import SnapshotFiles
 
 
-@dataclass(slots=True)
-class UnreadableFile:
+class UnreadableFile(Struct):
     """An unreadable file and the groups that may have data in it."""
 
     name: str

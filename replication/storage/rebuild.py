@@ -8,7 +8,9 @@ snapshot from the leader. Otherwise the replica is lost (see `storage.damage`).
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from replication.machine.interface import Entry
 from replication.storage import snapshots, wal
@@ -31,8 +33,7 @@ from replication.storage.wal_format import CREATE, DELETE, ECHO_BLOCKS, ECHO_DEL
 from replication.storage.wal_scan import BadPayload, Block, Hole, Scan
 
 
-@dataclass(slots=True)
-class SuspectedLoss:
+class SuspectedLoss(Struct):
     """A place in the WAL where records of a group may have been lost."""
 
     damage: Damage

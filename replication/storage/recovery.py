@@ -6,7 +6,7 @@ itself crash and be repeated. `storage.rebuild` builds the group logs from the r
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import Struct, field
 
 from replication.machine.interface import Range
 from replication.runtime.environment import Disk, File
@@ -42,8 +42,7 @@ UNDESCRIBED_SEGMENT = "the file is present, but the snapshot that refers to it i
 LOST = "synced records of the write-ahead log are damaged"
 
 
-@dataclass(slots=True)
-class LogFile:
+class LogFile(Struct):
     """One write-ahead log file that was read."""
 
     number: int
@@ -51,8 +50,7 @@ class LogFile:
     damaged: bool = False
 
 
-@dataclass(slots=True)
-class RecoveredFiles:
+class RecoveredFiles(Struct):
     """The result of reading a data directory."""
 
     files: list[LogFile] = field(default_factory=list)

@@ -10,8 +10,9 @@ live when it was written, and is rewritten only after most of those die. This bo
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
+
+from msgspec import Struct
 
 from replication.machine.interface import Entry, Range
 from replication.machine.time_slice import TimeSlice
@@ -48,8 +49,7 @@ SURVEY_RANGES = 1_000
 """Number of needed offset ranges from which a log's size estimate runs in a thread, not on the event loop."""
 
 
-@dataclass(slots=True)
-class CompactionStats:
+class CompactionStats(Struct):
     removed: int = 0
     """Number of segment files deleted."""
     rewritten: int = 0

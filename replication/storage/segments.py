@@ -11,8 +11,10 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_right
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from struct import Struct
+
+import msgspec
+from msgspec import field
 
 from replication.machine.interface import Entry, Range
 from replication.runtime.crc import crc32c
@@ -68,8 +70,7 @@ class SparseIndex:
         return self.indexes[at] - 1 if at < len(self.positions) else None
 
 
-@dataclass(slots=True)
-class Part:
+class Part(msgspec.Struct):
     """A sequence of one group's entries in one segment file."""
 
     group: int

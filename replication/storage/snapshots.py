@@ -19,9 +19,11 @@ from __future__ import annotations
 import errno
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
 from functools import partial
 from struct import Struct
+
+import msgspec
+from msgspec.structs import replace
 
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer, Environment, File
@@ -59,8 +61,7 @@ _NUMBER = Struct("<Q")
 _DAMAGE = Struct("<QQQQQIII")
 
 
-@dataclass(frozen=True, slots=True)
-class TruncatedRange:
+class TruncatedRange(msgspec.Struct, frozen=True):
     """Log indexes (index, last] that were removed but may remain in segments from WAL files up to `through`."""
 
     through: int
@@ -68,8 +69,7 @@ class TruncatedRange:
     last: int = INDEX_UNKNOWN
 
 
-@dataclass(slots=True)
-class SnapshotRow:
+class SnapshotRow(msgspec.Struct):
     """One group's metadata in a snapshot file."""
 
     group: int

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 import structlog
 import trio
+from msgspec import Struct
 
 from replication.runtime.environment import Environment
 from replication.storage import snapshots
@@ -47,8 +47,7 @@ RECOVERY_FLUSH_DELAY_MS = 2_000
 """Delay before flushing a large WAL after a restart, so that Raft groups can start and provide snapshots."""
 
 
-@dataclass(frozen=True, slots=True)
-class StorageStatistics:
+class StorageStatistics(Struct, frozen=True):
     """Storage totals across all groups of a node."""
 
     groups: int
@@ -67,8 +66,7 @@ class StorageStatistics:
     snapshot_files: int
 
 
-@dataclass(frozen=True, slots=True)
-class StorageMetrics:
+class StorageMetrics(Struct, frozen=True):
     """Storage metrics that can be collected in constant time."""
 
     free_bytes: int

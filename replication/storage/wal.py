@@ -10,13 +10,13 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate
 from typing import Protocol
 
 import structlog
 import trio
+from msgspec import Struct, field
 
 from replication.runtime.environment import DISK_FULL, Buffer, Environment, File
 from replication.runtime.turn import Stage
@@ -75,8 +75,7 @@ class Log(Protocol):
         """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
 
 
-@dataclass(slots=True, eq=False)
-class Append:
+class Append(Struct, eq=False):
     """Records that are written to the WAL atomically."""
 
     log: Log | None
@@ -94,8 +93,7 @@ class Append:
         return self.records * RECORD_BYTES + self.payload_bytes
 
 
-@dataclass(slots=True)
-class FirstBlock:
+class FirstBlock(Struct):
     """The last recovered block, rewritten with the same sequence number at the start of the next file.
 
     The previous process may have failed to sync this block, so recovery may have read it only from the page cache.

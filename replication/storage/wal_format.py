@@ -15,8 +15,9 @@ writes from corruption.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from struct import Struct
+
+import msgspec
 
 from replication.machine.interface import Entry
 from replication.runtime.crc import crc32c
@@ -66,16 +67,14 @@ ECHO_GROUP_BYTES = _GROUP.size
 _ZEROS = bytes(SECTOR_BYTES)
 
 
-@dataclass(frozen=True, slots=True)
-class HardState:
+class HardState(msgspec.Struct, frozen=True):
     """A Raft replica's persistent term and vote. `vote` is 0 if the replica has not voted in this term."""
 
     term: int = 0
     vote: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class FileHeader:
+class FileHeader(msgspec.Struct, frozen=True):
     """Identifies a WAL file and links it to the previous one."""
 
     number: int
@@ -92,8 +91,7 @@ class FileHeader:
         return crc32c(_SEED.pack(self.salt, self.number))
 
 
-@dataclass(slots=True)
-class BlockHeader:
+class BlockHeader(msgspec.Struct):
     flags: int
     seq: int
     durable_seq: int
@@ -115,8 +113,7 @@ class BlockHeader:
         return align(self.position + BLOCK_HEADER_BYTES + self.table_bytes + self.payload_bytes)
 
 
-@dataclass(slots=True)
-class ControlRecord:
+class ControlRecord(msgspec.Struct):
     """A WAL record other than a log entry. The meaning of its fields depends on `type`."""
 
     type: int

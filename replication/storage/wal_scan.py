@@ -11,7 +11,8 @@ commit.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from replication.machine.interface import Entry, Range
 from replication.runtime.crc import crc32c
@@ -35,8 +36,7 @@ from replication.storage.wal_format import (
 )
 
 
-@dataclass(slots=True)
-class BadPayload:
+class BadPayload(Struct):
     """An entry with an intact header and a corrupt payload."""
 
     group: int
@@ -47,8 +47,7 @@ class BadPayload:
     position: int
 
 
-@dataclass(slots=True)
-class Block:
+class Block(Struct):
     position: int
     seq: int
     items: list[tuple[int, list[Entry]] | ControlRecord | BadPayload]
@@ -78,8 +77,7 @@ class Block:
         return tuple(group | ECHO_DELETED if group in removed else group for group in self.groups())
 
 
-@dataclass(slots=True)
-class Hole:
+class Hole(Struct):
     """A range of synced WAL blocks that are missing or unreadable."""
 
     position: int
@@ -87,8 +85,7 @@ class Hole:
     last_seq: int
 
 
-@dataclass(slots=True)
-class Scan:
+class Scan(Struct):
     items: list[Block | Hole] = field(default_factory=list)
     end: int = FIRST_BLOCK
     """Position at which the log ends in this file."""

@@ -8,13 +8,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Container, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import trio
+from msgspec.structs import replace
 
 from plait.wire.errors import StorageDamaged, StorageFull
 from replication.machine import time_slice

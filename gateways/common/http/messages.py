@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from http import HTTPStatus
+
+from msgspec import Struct
 
 Headers = dict[bytes, bytes]
 """Values by lower-case name. Those of a repeated header are joined by commas, in order."""
@@ -12,8 +13,7 @@ Headers = dict[bytes, bytes]
 _STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus}
 
 
-@dataclass(slots=True)
-class HttpResponse:
+class HttpResponse(Struct):
     status: int
     headers: bytes
     """Header lines that each end in CRLF, without Content-Length and Connection."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec import Struct
 
 from gateways.common.http.messages import HttpRequest
 from gateways.http.api.validation import explain
@@ -23,8 +23,7 @@ class Params(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """The base of query parameters and request bodies. A misspelled name is an error."""
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(Struct, frozen=True):
     env: Environment
     broker: BrokerSession
     http: HttpRequest
@@ -66,9 +65,8 @@ def decode_body(request: HttpRequest, shape: type[T]) -> T:
 
 
 def fields_of(result: Any) -> Json:
-    """Return the fields of a dataclass that are set, without copying their values."""
-    values = ((each.name, getattr(result, each.name)) for each in fields(result))
-    return {name: value for name, value in values if value is not msgspec.UNSET}
+    """Return the fields of a struct that are set, without copying their values."""
+    return {name: value for name, value in msgspec.structs.asdict(result).items() if value is not msgspec.UNSET}
 
 
 def to_json(result: object) -> Any:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest
@@ -22,8 +23,7 @@ TOKENS_PER_USER = 32
 """A further login ends the user's oldest one."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Token:
+class _Token(Struct, frozen=True):
     login: Login
     expires_ns: int
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
 from node.broker.admin.declared_queues import QueueStatus

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from node.broker.consume.consumer_groups import GroupAssignment
 from node.broker.namespace import Namespace

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
@@ -16,8 +17,7 @@ from node.broker.topology import Endpoint
 from replication.runtime.promise import Promise
 
 
-@dataclass(frozen=True, slots=True)
-class TopicView:
+class TopicView(Struct, frozen=True):
     """A topic or queue on which the user has some right, under the client's name for it."""
 
     name: str

@@ -7,8 +7,9 @@ or fence it. Once it has ended, any writer in the namespace may reuse the id.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import TypeVar
+
+from msgspec.structs import replace
 
 from cluster.transactions.table import ABORTED, COMMITTED, STATES, Decision, ProducerEpoch
 from node.broker.access.guard import NAMES_CACHED, Guard, GuardedService

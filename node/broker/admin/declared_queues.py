@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
@@ -24,8 +25,7 @@ DELETION_POLL_MS = 5
 DELETION_POLL_MS_MAX = 250
 
 
-@dataclass(frozen=True, slots=True)
-class QueueStatus:
+class QueueStatus(Struct, frozen=True):
     """A queue or topic with its current counts."""
 
     id: int

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 from msgspec import UNSET, convert
+from msgspec.structs import replace
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic

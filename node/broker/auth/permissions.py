@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from cluster.auth.patterns import join_rules, split_rules
 from cluster.exchanges.virtual_hosts import VirtualHost
@@ -24,8 +25,7 @@ ADOPTED_LISTED = 100
 """Maximum adopted names in a response, so that it fits in a frame header."""
 
 
-@dataclass(frozen=True, slots=True)
-class Grant:
+class Grant(Struct, frozen=True):
     """Patterns for each right in one namespace; "" is the default namespace."""
 
     namespace: str
@@ -34,15 +34,13 @@ class Grant:
     configure: Sequence[str]
 
 
-@dataclass(frozen=True, slots=True)
-class UserPermissions:
+class UserPermissions(Struct, frozen=True):
     name: str
     administrator: bool
     permissions: list[Grant]
 
 
-@dataclass(frozen=True, slots=True)
-class NamespaceInfo:
+class NamespaceInfo(Struct, frozen=True):
     name: str
     queues: int
     topics: int

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from itertools import groupby
 
 import trio
+from msgspec import Struct
 
 from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
 from cluster.model.backup_entries import (
@@ -38,15 +38,13 @@ OFFSETS_PER_COMMIT = 250
 """Keeps a commit below COMMIT_METADATA_BYTES_MAX."""
 
 
-@dataclass(frozen=True, slots=True)
-class Definitions:
+class Definitions(Struct, frozen=True):
     entries: bytes
     unavailable: list[tuple[str, int, list[str]]]
     """See `unavailable_partitions`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Page:
+class Page(Struct, frozen=True):
     entries: bytes
     part: int
     """The coordinator partition or the bucket of the next page, or -1 after the last page."""

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import TypeVar
 
-from msgspec import convert
+from msgspec import Struct, convert
 
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.features import LEVEL_2, check_features
@@ -25,8 +24,7 @@ MEMBER_CHARACTERS_MAX = 100
 MEMBER_CLIENT_CHARACTERS_MAX = 200
 
 
-@dataclass(frozen=True, slots=True)
-class GroupAssignment:
+class GroupAssignment(Struct, frozen=True):
     """The partitions assigned to a member in one generation."""
 
     generation: int

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
+
+from msgspec import Struct
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
@@ -25,8 +26,7 @@ PREFETCH_RECORDS_MAX = 100_000
 """Maximum unacknowledged records per consumer."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConsumerOptions:
+class ConsumerOptions(Struct, frozen=True):
     """Options that a gateway passes when it attaches a consumer."""
 
     prefetch: int

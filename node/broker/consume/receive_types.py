@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from node.dispatch.consumer import LeasedRun
 from node.partition.consuming.pull_receive import LeaseTimes
@@ -15,8 +16,7 @@ RECEIVE_RECORDS_MAX = 500
 """Maximum records per receive request, so that their metadata fits in a frame header."""
 
 
-@dataclass(slots=True)
-class ReceiveOptions:
+class ReceiveOptions(Struct):
     """Options that a gateway passes to `Receiver.receive`."""
 
     request_id: str
@@ -38,8 +38,7 @@ class ReceiveOptions:
     """
 
 
-@dataclass(slots=True)
-class ReceivedRecords:
+class ReceivedRecords(Struct):
     """The result of a receive request."""
 
     topic_id: int

@@ -9,8 +9,9 @@ from __future__ import annotations
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
+
+from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, LEVEL_7, check_features

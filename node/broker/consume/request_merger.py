@@ -7,9 +7,10 @@ has its own owner, deadline and cancellation.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
+
+from msgspec.structs import replace
 
 from node.broker.consume.receive_types import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
 from node.delivery.subscription import Settled

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 import trio
 from msgspec import convert
+from msgspec.structs import replace
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TypeVar
+
+from msgspec.structs import replace
 
 from cluster.consumer_groups.kafka.classic_commands import Assignment, MemberProfile
 from cluster.consumer_groups.limits import LIMITS

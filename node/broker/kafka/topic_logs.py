@@ -7,10 +7,10 @@ an empty result claims nothing, and a deposed leader ends the wait when it steps
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 
 import trio
+from msgspec import Struct
 
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import TopicSettings
@@ -26,8 +26,7 @@ FETCH_MANY_BYTES_MAX = 16 << 20
 FETCH_MANY_WAIT_MS_MAX = 300_000
 
 
-@dataclass(slots=True)
-class PartitionFetch:
+class PartitionFetch(Struct):
     """One partition of a fetch. `TopicLogs.fetch_many` fills in `result`, unless it already holds an error."""
 
     name: str
@@ -37,8 +36,7 @@ class PartitionFetch:
     result: Fetched | Exception | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class FetchOptions:
+class FetchOptions(Struct, frozen=True):
     min_bytes: int
     """Wait until about this many bytes are available. Any record at another node's leader is enough."""
     max_bytes: int

@@ -9,9 +9,11 @@ in the caller's task, so that a request is dropped with its connection.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
@@ -34,8 +36,7 @@ from node.rpc.transactions import OpenOffsetsRpc
 from plait.wire.errors import NotLeader
 
 
-@dataclass(frozen=True, slots=True)
-class Committer:
+class Committer(Struct, frozen=True):
     """The consumer on whose behalf a producer commits offsets. The defaults stand for a non-member."""
 
     group: str
@@ -44,8 +45,7 @@ class Committer:
     instance: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class ProducerStatus:
+class ProducerStatus(Struct, frozen=True):
     """A transactional id and its latest transaction."""
 
     name: str
@@ -58,8 +58,7 @@ class ProducerStatus:
     user: str
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionProducer:
+class PartitionProducer(Struct, frozen=True):
     """What one partition remembers of an idempotent or transactional producer."""
 
     producer_id: int

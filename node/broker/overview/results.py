@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from node.broker.results import Stuck
 
 
-@dataclass(frozen=True, slots=True)
-class Subscription:
+class Subscription(Struct, frozen=True):
     name: str
     kind: str
     """"shared", "group" (native or Kafka, with members), "stream" (only committed offsets) or "redis"."""
@@ -29,8 +29,7 @@ class Subscription:
     """Dead letters that have not reached their queue yet."""
 
 
-@dataclass(frozen=True, slots=True)
-class Destination:
+class Destination(Struct, frozen=True):
     """A queue or topic."""
 
     name: str
@@ -59,8 +58,7 @@ class Destination:
     """Dead letters that have not reached their queue yet. A queue's backlog excludes them."""
 
 
-@dataclass(frozen=True, slots=True)
-class GroupOffset:
+class GroupOffset(Struct, frozen=True):
     """A group's position in one partition. Without a commit, every retained record counts as lag."""
 
     topic: str
@@ -70,8 +68,7 @@ class GroupOffset:
     lag: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class Group:
+class Group(Struct, frozen=True):
     """A native or Kafka consumer group. A name that has only committed offsets is in the state "Empty"."""
 
     name: str
@@ -83,8 +80,7 @@ class Group:
     offsets: list[GroupOffset]
 
 
-@dataclass(frozen=True, slots=True)
-class Overview:
+class Overview(Struct, frozen=True):
     time_ms: int
     destinations: list[Destination]
     groups: list[Group]
@@ -94,8 +90,7 @@ class Overview:
     """False if a coordinator did not report, so that groups and offset-based subscriptions may be missing."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConsumerInfo:
+class ConsumerInfo(Struct, frozen=True):
     """An attached consumer, or a session's receive requests to one source. Names include their namespace."""
 
     source: str
@@ -107,8 +102,7 @@ class ConsumerInfo:
     """The owners that its leases name: one for each partition, or for each request."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConnectionInfo:
+class ConnectionInfo(Struct, frozen=True):
     """A client connection. `id` is unique for its node and protocol."""
 
     node: int

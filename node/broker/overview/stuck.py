@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from cluster.admission.limit_log import RECENT_MS
 from cluster.catalogue.topics import Topic

@@ -8,12 +8,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from itertools import count
 from math import inf
 from typing import Any, TypeVar
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.catalogue.machine import Result
 from cluster.catalogue.redis_keys import KeyOutcome, check_value
@@ -36,8 +37,7 @@ EXPIRY_INTERVAL_MS = 250
 """Interval between searches for expired keys, while any key has a deadline."""
 
 
-@dataclass(frozen=True, slots=True)
-class KeyState:
+class KeyState(Struct, frozen=True):
     """A topic or queue, and when it expires."""
 
     topic: Topic

@@ -7,9 +7,10 @@ that were waiting.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
+
+from msgspec import Struct
 
 from cluster.consumer_groups.deadlines import Deadlines
 from cluster.consumer_groups.kafka.classic import COMPLETING, PREPARING, STABLE, ClassicGroups, rebalancing_error
@@ -40,8 +41,7 @@ TIMEOUT_RETRY_MS = 200
 """Delay before a timeout is proposed again if it has had no effect."""
 
 
-@dataclass(frozen=True, slots=True)
-class Caller:
+class Caller(Struct, frozen=True):
     """The member that sends a request."""
 
     member_id: str
@@ -49,8 +49,7 @@ class Caller:
     generation: int
 
 
-@dataclass(frozen=True, slots=True)
-class Joined:
+class Joined(Struct, frozen=True):
     generation: int
     protocol: str
     leader: str
@@ -60,15 +59,13 @@ class Joined:
     """The previous id of a static leader that restarted without a rebalance, and so must not assign."""
 
 
-@dataclass(frozen=True, slots=True)
-class Synced:
+class Synced(Struct, frozen=True):
     protocol_type: str
     protocol: str
     assignment: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiter:
+class _Waiter(Struct, frozen=True):
     promise: Promise[Any]
     poll: Callable[[], object]
     """Returns the response, or None while the request must wait. Raises PlaitError."""

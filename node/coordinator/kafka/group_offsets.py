@@ -5,10 +5,10 @@ A command is the byte GROUP_OFFSETS_COMMAND followed by a MessagePack array. It 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
+from msgspec import Struct
 
 from cluster.consumer_groups.assignor import TopicPartition
 from cluster.consumer_groups.kafka.classic import ClassicGroups
@@ -40,8 +40,7 @@ class GroupOffset(msgspec.Struct, frozen=True, array_like=True):
     metadata: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class FetchedOffsets:
+class FetchedOffsets(Struct, frozen=True):
     offsets: list[GroupOffset]
     unstable: list[TopicPartition]
     """The partitions for which an open transaction has staged an offset."""

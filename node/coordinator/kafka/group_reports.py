@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
 from cluster.consumer_groups.kafka.classic import EMPTY, STABLE, ClassicGroup, ClassicGroups
@@ -15,8 +16,7 @@ EMPTY_GROUP_MS = 600_000
 """How long a classic group that has neither members nor offsets is still reported."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberReport:
+class MemberReport(Struct, frozen=True):
     member_id: str
     instance_id: str | None
     client_id: str
@@ -26,8 +26,7 @@ class MemberReport:
     assignment: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class GroupReport:
+class GroupReport(Struct, frozen=True):
     name: str
     is_classic: bool
     """False if the broker assigns the partitions. A name with only offsets counts as an empty classic group."""

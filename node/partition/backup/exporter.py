@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from node.partition.backup.dead_letter_origins import origin_of
 from node.partition.backup.replica import TransferReplica
@@ -44,8 +43,7 @@ class ExportedPage(NamedTuple):
     data: bytes
 
 
-@dataclass(slots=True, eq=False)
-class _Export:
+class _Export(Struct, eq=False):
     leader: object
     """The leader role that began it. Two leaders may have begun an export with the same id."""
     live: PagedRanges

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
+
+from msgspec import Struct, field
 
 from node.delivery.lease_owners import is_node_owner
 from node.delivery.record_state import DEAD_LETTER_PENDING, UNDELIVERED, Blame, Loss
@@ -55,8 +57,7 @@ class ReceiveResult(NamedTuple):
     """One for each of `runs`."""
 
 
-@dataclass(slots=True)
-class Receive:
+class Receive(Struct):
     """Lease up to `max_records` to `owner`, or return the records that it already holds.
 
     With `max_records` 0, lease nothing and wait until records are available.
@@ -73,8 +74,7 @@ class Receive:
     whole_groups: bool = False
 
 
-@dataclass(slots=True)
-class CancelReceive:
+class CancelReceive(Struct):
     """End a request and requeue its records without counting the delivery, unless a later attempt has arrived."""
 
     owner: str
@@ -82,8 +82,7 @@ class CancelReceive:
     promise: Promise[None] = field(default_factory=Promise)
 
 
-@dataclass(slots=True)
-class _Waiting:
+class _Waiting(Struct):
     request: Receive
     consumer: Consumer
     shared: SharedSubscription

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from node.partition.reading.timestamp_search import Match, TimestampSearch
 from node.records.entries import batch_of
@@ -30,8 +32,7 @@ STRIP_BYTES = 1 << 20
 THREAD_QUEUE = "readers"
 
 
-@dataclass(frozen=True, slots=True)
-class Fetched:
+class Fetched(Struct, frozen=True):
     """The result of a fetch. The first batch may begin before the requested offset."""
 
     start_offset: int
@@ -53,8 +54,7 @@ class Fetched:
         return self
 
 
-@dataclass(frozen=True, slots=True)
-class Located:
+class Located(Struct, frozen=True):
     """The result of an offset lookup, with the partition's readable range (`end` is exclusive)."""
 
     offset: int
@@ -64,8 +64,7 @@ class Located:
     """The record that a search by timestamp found. FindOffsetRpc does not carry it."""
 
 
-@dataclass(slots=True)
-class Fetch:
+class Fetch(Struct):
     """A request for records starting at `offset`, waiting up to `wait_ms` if there are none yet."""
 
     offset: int
@@ -79,8 +78,7 @@ class Fetch:
     """Whether to include records of open and aborted transactions."""
 
 
-@dataclass(slots=True)
-class Locate:
+class Locate(Struct):
     """An offset lookup.
 
     `at` is "start", "end", "max_timestamp", or a timestamp (ms) for the first record at or after it. A search that

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from node.records.redis.stream_ids import (
     EXHAUSTED,
@@ -20,8 +21,7 @@ from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder
 
 
-@dataclass(slots=True)
-class AppendRequest:
+class AppendRequest(Struct):
     """The appends that one node collected from its clients."""
 
     request: tuple[int, int]

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.consumer_groups.assignor import TopicPartition
@@ -85,8 +84,7 @@ class ConsumerHeartbeatRpc(CoordinatorRpc[MemberStatus]):
         return promise
 
 
-@dataclass(frozen=True, slots=True)
-class MemberDescription:
+class MemberDescription(Struct, frozen=True):
     member: str
     client: str
     epoch: int
@@ -97,8 +95,7 @@ class MemberDescription:
     """None for a native member."""
 
 
-@dataclass(frozen=True, slots=True)
-class GroupDescription:
+class GroupDescription(Struct, frozen=True):
     state: str
     assignor: str
     members: list[MemberDescription]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from node.partition.actor import Partition
 from node.partition.reading.fetch import Fetch, Fetched, Locate, Located

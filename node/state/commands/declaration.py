@@ -8,9 +8,10 @@ added later, and is only passed once the cluster has its feature level.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, cast
+
+from msgspec import Struct
 
 from cluster.model.features import FIRST_FEATURE
 
@@ -23,8 +24,7 @@ Costs = Callable[[str, int, int], int]
 """Estimates the work to update records, given (subscription, first offset, last offset)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Declaration:
+class Declaration(Struct, frozen=True):
     handler: Callable[..., Any]
     since: int = FIRST_FEATURE
     """The feature level that the cluster needs before the command may be written."""

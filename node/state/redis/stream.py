@@ -7,8 +7,9 @@ the start offset, so every protocol sees both. IDs stay on disk (node/records/re
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Protocol
+
+from msgspec import Struct, field
 
 from node.records.redis.stream_ids import Stamp, Trim, implicit_id
 from node.state.compaction import CompactionState
@@ -24,8 +25,7 @@ BLOCK_ENTRIES = 100
 _NO_TOKENS = Idempotence().dump()
 
 
-@dataclass(slots=True)
-class StreamMarks:
+class StreamMarks(Struct):
     """The part of a stream's state that does not follow from its log. Empty until a Redis client changes it."""
 
     last_id: int | None = None

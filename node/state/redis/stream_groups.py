@@ -6,6 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+import msgspec
+from msgspec import Struct
+
 from node.state.redis.pending_entries import PendingEntries, PendingEntry
 from node.state.redis.request_results import RequestResults
 from node.state.redis.stream import StreamState
@@ -41,14 +44,13 @@ class StreamConsumer:
     """The time of the last empty read. Only the leader knows it, so that polling writes nothing to the log."""
 
 
-@dataclass(slots=True)
-class StreamGroup:
+class StreamGroup(Struct):
     last_id: int
     """The cursor: entries with higher IDs have not been delivered."""
     entries_read: int | None
     """The cursor's position among all entries ever added, or None if it is unknown."""
-    consumers: dict[bytes, StreamConsumer] = field(default_factory=dict)
-    pending: PendingEntries = field(default_factory=PendingEntries)
+    consumers: dict[bytes, StreamConsumer] = msgspec.field(default_factory=dict)
+    pending: PendingEntries = msgspec.field(default_factory=PendingEntries)
 
 
 class StreamGroups:

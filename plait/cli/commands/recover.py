@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
-from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
+from msgspec import to_builtins
 
 from plait.cli.common.options import Flag
 from plait.cli.common.output import Progress, print_json, print_line, print_table
@@ -78,7 +78,7 @@ def recover(
     if refusal is not None:
         return refusal
     if json:
-        fields = asdict(outcome.report) if outcome.report is not None else {}
+        fields = to_builtins(outcome.report) if outcome.report is not None else {}
         if outcome.archive is None:
             del fields["cluster_id"]  # each run draws another
         print_json({"needed": outcome.needed, "old_files": outcome.archive, **fields})
@@ -106,7 +106,7 @@ def _print_report(report: Report) -> None:
     print()
     rows = [
         {
-            **asdict(topic),
+            **to_builtins(topic),
             "last_write": _time(topic.last_write_ms),
             "may_be_lost": "; ".join(_losses(topic)) or None,
         }
@@ -115,7 +115,7 @@ def _print_report(report: Report) -> None:
     print_table(rows, ["name", "kind", "partitions", "messages", "last_write", "may_be_lost"])
     print()
     if report.rewound_offsets:
-        rows = [asdict(each) for each in report.rewound_offsets]
+        rows = [to_builtins(each) for each in report.rewound_offsets]
         print_table(rows, list(rows[0]), "These committed offsets move back to the end of their partition:")
         print()
     for warning in report.warnings:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import TypeVar
 
 from msgspec import structs
+from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
 from node.broker.kafka.classic_groups import Assignment, Caller, GroupReport, Joined, MemberProfile, Synced

@@ -7,7 +7,8 @@ permission on the id to see, use or fence it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from cluster.transactions.table import ProducerEpoch
 from node.broker.access.guard import GuardedService

@@ -6,8 +6,9 @@ Strings need the read and write permissions of their names. Creating, deleting o
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from cluster.catalogue.redis_keys import KeyOutcome
 from cluster.model.redis_key_commands import ChangeKeys

@@ -7,10 +7,11 @@ pairs. A result is [Status, value]. An operation that fails has changed no curso
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from enum import IntEnum
 from itertools import islice
 from typing import Any
+
+from msgspec import Struct
 
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
@@ -65,8 +66,7 @@ class _Refused(Exception):
         self.status = status
 
 
-@dataclass(slots=True)
-class _Call:
+class _Call(Struct):
     """What every operation needs."""
 
     state: State

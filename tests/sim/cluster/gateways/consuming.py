@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
+from msgspec.structs import replace
 
 from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import DEDUP_WINDOW_MS_DEFAULT

@@ -1,10 +1,10 @@
 """Strings and deadlines in the catalogue."""
 
 import random
-from dataclasses import replace
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.catalogue import redis_keys as keys
 from cluster.model.commands import CreateTopic, DeleteTopic, encode_command

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from random import Random
 
 import cbor2
 import pytest
+from msgspec.structs import replace
 
 from node.metadata.identity import COPY_BYTES, FILES, NodeIdentity, read_identity, write_identity
 from plait.wire.errors import StorageDamaged
