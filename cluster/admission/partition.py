@@ -157,6 +157,17 @@ class PartitionAdmission:
         )
         return self._enqueue(now_ns, waiter, reason)
 
+    def has_room(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> bool:
+        """Return whether publishes of this total would all be admitted at once, and none be throttled."""
+        if self._waiters.waiting_bytes or self._records_bucket or self._bytes_bucket:
+            return False
+        held, limits = self._projected_backlog(backlog), self.limits
+        return (
+            (limits.backlog_records is None or held.records + records <= limits.backlog_records)
+            and (limits.backlog_bytes is None or held.size_bytes + size_bytes <= limits.backlog_bytes)
+            and self._blocked(now_ns, records, size_bytes, backlog) is None
+        )
+
     def _enqueue(self, now_ns: int, waiter: Waiter, reason: Reason) -> Outcome:
         refused = self._check_can_wait(now_ns, waiter, reason)
         if refused is not None:

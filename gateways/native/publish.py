@@ -70,7 +70,9 @@ class PublishPipeline:
         if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # FrameReader's are bytes
             batch = memoryview(bytes(batch))
         try:
-            promise = self._session.broker.publisher.publish(name, partition, batch, self._client, wait_ms)
+            promise = self._session.broker.publisher.publish(
+                name, partition, batch, self._client, wait_ms, None, not self.pending
+            )
         except PlaitError as error:
             promise = rejected(error)  # keeps the response in order
         counters = self._session.counters

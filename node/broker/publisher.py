@@ -16,6 +16,7 @@ from node.records.validation import BatchValidator, batch_limits, check_batch, v
 from node.routing.ordered_publisher import OrderedPublisher
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import FlowControl, PublishForwarder
+from node.routing.publish_merger import PublishMerger
 from node.rpc.queues import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, read_header, validate
@@ -34,6 +35,7 @@ class Publisher(BrokerService):
         super().__init__(context)
         self._forwarder = forwarder
         self._ordered = OrderedPublisher(forwarder)
+        self._merger = PublishMerger(forwarder, context.limits.max_batch_bytes)
         self._partitioner = partitioner
         self._validator = BatchValidator(context.tasks)
 
@@ -49,15 +51,18 @@ class Publisher(BrokerService):
         client: str,
         wait_ms: int = -1,
         flow: FlowControl | None = None,
+        is_alone: bool = False,
     ) -> Promise[Published]:
         """Store a record batch, and resolve once a majority has synced it.
 
         With partition -1 the broker chooses. Under backpressure, capacity is shared fairly by `client`, and the
         batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap. With `flow`, this node
-        resends a refused batch, and the client's later batches wait for it.
+        resends a refused batch, and the client's later batches wait for it. `is_alone` says that the client's
+        earlier publishes have ended, so that this one may be merged with those of other clients.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
-        return self._resolver.retry_if_stale(partial(self._publish, name, partition, batch, client, wait_ms, flow))
+        request = partial(self._publish, name, partition, batch, client, wait_ms, flow, is_alone)
+        return self._resolver.retry_if_stale(request)
 
     @spawned("originals")
     async def originals(self, name: str, dedup_ids: list[str]) -> Originals:
@@ -82,7 +87,14 @@ class Publisher(BrokerService):
         self._forwarder.client_gone(client)
 
     def _publish(
-        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int, flow: FlowControl | None
+        self,
+        name: str,
+        partition: int,
+        batch: Buffer,
+        client: str,
+        wait_ms: int,
+        flow: FlowControl | None,
+        is_alone: bool,
     ) -> Promise[Published]:
         try:
             topic = self._resolver.find(name)
@@ -106,8 +118,8 @@ class Publisher(BrokerService):
         if checked.error is not None:
             return rejected(checked.error)
         if checked.done:
-            return self._offer(topic, partition, header, client, wait_ms, flow, checked.result())
-        offer = partial(self._offer, topic, partition, header, client, wait_ms, flow)
+            return self._offer(topic, partition, header, client, wait_ms, flow, is_alone, checked.result())
+        offer = partial(self._offer, topic, partition, header, client, wait_ms, flow, is_alone)
         return self._offer_later(checked, offer, outlives_client=flow is not None and flow.unacknowledged)
 
     @staticmethod
@@ -139,6 +151,7 @@ class Publisher(BrokerService):
         client: str,
         wait_ms: int,
         flow: FlowControl | None,
+        is_alone: bool,
         batch: Buffer,
     ) -> Promise[Published]:
         try:
@@ -147,7 +160,7 @@ class Publisher(BrokerService):
             return rejected(error)
         group, name = topic.groups[number], f"{topic.name}/{number}"
         if flow is None:
-            return self._forwarder.publish(group, name, batch, header, client, wait_ms)
+            return self._merger.publish(group, name, batch, header, client, wait_ms, is_alone)
         return self._ordered.publish(flow, group, name, batch, header, client, wait_ms)
 
 

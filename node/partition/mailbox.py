@@ -27,6 +27,11 @@ class Published(Struct):
     start_offset: int = 0
     """A lower bound on the partition's first offset. It is exact for a new batch on the local leader."""
 
+    def part(self, index: int) -> Published:
+        """Return the result of one of the publishes that were merged into this batch."""
+        offset = self.base_offset + index
+        return Published(self.partition, offset, self.timestamp_ms, self.throttle_ms, self.duplicate)
+
 
 class Attach(Struct):
     """Attach or reattach a consumer. Records leased to it after `delivered` are sent again."""

@@ -37,7 +37,7 @@ from node.records.delivery_options import (
     parse_options,
     resolve_attributes,
 )
-from node.records.entries import KEEPS_SENDERS, KIND_BATCH, encode_batch
+from node.records.entries import KEEPS_SENDERS, KIND_BATCH, PRODUCER, encode_batch
 from node.records.redis.stream_ids import ID_MAX
 from node.records.validation import INLINE_PARSE_RECORDS, check_keys
 from node.state.commands import queues
@@ -102,6 +102,8 @@ class Publish(Struct):
     after: int = 0
     """The request number of the sender's publish that must be accepted before this one, or 0 for none."""
     kind: int = BatchKind.WHOLE
+    producers: bytes = b""
+    """If the batch merges several publishes, the producer of each record, as the log entry stores them."""
     permit: Permit | None = None
     throttle_ms: int = 0
     retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)
@@ -196,6 +198,9 @@ class PublishHandler:
             return
         if publish.after and not self._follows_accepted(publish):
             publish.promise.reject(behind_refused_error())
+            return
+        if publish.producers and not self._accepts_each(publish, now_ns):
+            publish.promise.reject(Overloaded("the merged publishes were not stored; send each", reason="order"))
             return
         if publish.validation_error is not None:
             publish.promise.reject(publish.validation_error)
@@ -294,7 +299,7 @@ class PublishHandler:
             self.proposed_next -= publish.header.count
             if self._unleasable and self._unleasable[-1] >= self.proposed_next:
                 self._unleasable.pop()
-            if publish.header.producer_id >= 0:
+            for _ in range(publish.header.count if publish.producers else int(publish.header.producer_id >= 0)):
                 self._producers.withdraw()
         self.stream_ids.withdraw(self.proposed_next)
         self.proposals.clear()
@@ -345,6 +350,14 @@ class PublishHandler:
         previous = publish.origin[0], publish.after
         return previous in self._by_forward_id or isinstance(self._state.forward_dedup.find(previous), Stored)
 
+    def _accepts_each(self, merged: Publish, now_ns: int) -> bool:
+        """Return whether all parts of a merged batch are new and in order, and meet no limit."""
+        return (
+            self.length.limit is None
+            and self._admission.has_room(now_ns, merged.header.count, len(merged.batch), self.backlog())
+            and self._producers.are_next(PRODUCER.iter_unpack(merged.producers))
+        )
+
     def _handle_duplicate(self, publish: Publish) -> bool:
         header = publish.header
         if header.producer_id < 0:
@@ -356,9 +369,20 @@ class PublishHandler:
             publish.promise.resolve(
                 Published(self._partition, found.base_offset, self._state.log_time_ms, 0, True)
             )
-        else:
+        elif found.key in self._in_flight:
             self._in_flight[found.key].retries.append((publish.promise, True))
+        else:
+            self._retry_of_part(found.key).then(publish.promise.complete_from)
         return True
+
+    def _retry_of_part(self, key: tuple[int, int, int]) -> Promise[Published]:
+        """Return the result for a producer's retry of a record that is in flight in a merged batch."""
+        for merged in self._by_forward_id.values():
+            if key in (producers := list(PRODUCER.iter_unpack(merged.producers))):
+                whole: Promise[Published] = Promise()
+                merged.retries.append((whole, True))
+                return whole.map(partial(Published.part, index=producers.index(key)))
+        raise AssertionError(f"no publish of producer {key[0]} is in flight")
 
     def _release_permit(self, publish: Publish, now_ns: int) -> None:
         """Free the in-flight capacity that the publish reserved. Waiting publishes get it at the next `tick`."""
@@ -457,6 +481,8 @@ class PublishHandler:
     def _begin_sequence(self, publish: Publish, waited: bool) -> bool:
         """Register the batch's producer sequence. If it is a duplicate or invalid, handle it and return False."""
         if publish.header.producer_id < 0:
+            if publish.producers:
+                self._producers.begin_each(PRODUCER.iter_unpack(publish.producers), self.proposed_next)
             return True
         if waited and self._handle_duplicate(publish):  # the original was admitted in the meantime
             self._forget(publish)
@@ -487,7 +513,9 @@ class PublishHandler:
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
         flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0
-        payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes, stamp, flags)
+        payload = encode_batch(
+            self.log_time_ms, publish.origin, parts, attributes, stamp, flags, publish.producers
+        )
         if publish.origin != NO_FORWARD_ID:
             self._by_forward_id[publish.origin] = publish
         self.proposals.append((Proposal(KIND_BATCH, self.proposed_next, header.count, payload), publish))

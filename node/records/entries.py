@@ -1,6 +1,7 @@
 """Encoding of a partition's Raft log entries: record batches and commands.
 
     batch entry    version u8 | flags u8 | log time i64 | forward incarnation u64 | forward request u64 |
+                   with HAS_PRODUCERS: length u32, (producer id i64, epoch i16, sequence i32) per record |
                    with HAS_ATTRIBUTES: length u32, CBOR [[first, last, deliver at, ...], ...] |
                    with HAS_STAMP: length u32, CBOR Stamp | RecordBatch
     command entry  CBOR [version, log time, [[command, ...], ...]]
@@ -11,7 +12,7 @@ which the checksum does not cover (Kafka protocol guide, "Record Batch").
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from struct import Struct
 from typing import Any
 
@@ -34,7 +35,9 @@ VERSION = 1
 VERSION_DISCARDS = 2
 """The version of command entries from LEVEL_6 on: the same layout, but replicas count discards."""
 VERSION_ATTRIBUTES = 2
-"""The version of batch entries with attributes. Higher versions come from newer nodes and cannot be applied."""
+"""The version of batch entries with attributes."""
+VERSION_PRODUCERS = 3
+"""The version of merged batches. Higher versions come from newer nodes and cannot be applied."""
 
 HAS_ATTRIBUTES = 0x01
 """Batch entry flag: record attributes (node/delivery/attributes.py) precede the batch."""
@@ -45,12 +48,17 @@ HAS_STAMP = 0x02
 KEEPS_SENDERS = 0x04
 """Batch entry flag from LEVEL_7 on: see `ForwardDedupTable.record`."""
 
+HAS_PRODUCERS = 0x08
+"""Batch entry flag from LEVEL_7 on: each record has its own producer (node/routing/publish_merger.py)."""
+
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
 
 _ENVELOPE = Struct(">BBqQQ")
 ENVELOPE_BYTES = _ENVELOPE.size
 _LENGTH = Struct(">I")
+PRODUCER = Struct(">qhi")
+"""The producer id, epoch and sequence number of one record of a merged batch."""
 
 
 class Envelope(msgspec.Struct):
@@ -70,16 +78,18 @@ def encode_batch(
     attributes: Sequence[RecordAttributes] = (),
     stamp: bytes = b"",
     flags: int = 0,
+    producers: bytes = b"",
 ) -> bytes:
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
-    if stamp:
-        head = _ENVELOPE.pack(VERSION_ATTRIBUTES, flags | HAS_STAMP, log_time_ms, *forward_id)
-        return b"".join((head, _LENGTH.pack(len(stamp)), stamp, *batch_parts))
-    if not attributes:
-        return b"".join((_ENVELOPE.pack(VERSION, flags, log_time_ms, *forward_id), *batch_parts))
-    encoded = cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
-    head = _ENVELOPE.pack(VERSION_ATTRIBUTES, flags | HAS_ATTRIBUTES, log_time_ms, *forward_id)
-    return b"".join((head, _LENGTH.pack(len(encoded)), encoded, *batch_parts))
+    version, sections = VERSION, []
+    if stamp or attributes:
+        encoded = stamp or cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
+        version, flags = VERSION_ATTRIBUTES, flags | (HAS_STAMP if stamp else HAS_ATTRIBUTES)
+        sections = [_LENGTH.pack(len(encoded)), encoded]
+    if producers:
+        version, flags = VERSION_PRODUCERS, flags | HAS_PRODUCERS
+        sections[:0] = _LENGTH.pack(len(producers)), producers
+    return b"".join((_ENVELOPE.pack(version, flags, log_time_ms, *forward_id), *sections, *batch_parts))
 
 
 def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
@@ -90,9 +100,9 @@ def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
 def read_envelope(payload: Buffer) -> Envelope:
     """Decode the envelope of a batch entry. Raises NewerVersion for an unknown version."""
     envelope = Envelope(*_ENVELOPE.unpack_from(payload))
-    if envelope.version > VERSION_ATTRIBUTES:
+    if envelope.version > VERSION_PRODUCERS:
         raise NewerVersion(
-            f"batch entry has version {envelope.version}, but this node reads up to {VERSION_ATTRIBUTES}; "
+            f"batch entry has version {envelope.version}, but this node reads up to {VERSION_PRODUCERS}; "
             "upgrade this node"
         )
     return envelope
@@ -100,28 +110,39 @@ def read_envelope(payload: Buffer) -> Envelope:
 
 def batch_of(payload: Buffer) -> memoryview:
     """Return a zero-copy view of the batch in a batch entry."""
-    view = memoryview(payload)
+    view, at = memoryview(payload), ENVELOPE_BYTES
+    if view[1] & HAS_PRODUCERS:
+        at += _LENGTH.size + _LENGTH.unpack_from(view, at)[0]
     if view[1] & (HAS_ATTRIBUTES | HAS_STAMP):
-        return view[ENVELOPE_BYTES + _LENGTH.size + _LENGTH.unpack_from(view, ENVELOPE_BYTES)[0] :]
-    return view[ENVELOPE_BYTES:]
+        at += _LENGTH.size + _LENGTH.unpack_from(view, at)[0]
+    return view[at:]
+
+
+def read_producers(payload: Buffer) -> Iterator[tuple[int, int, int]]:
+    """Return the (producer id, epoch, sequence number) of each record of an entry with HAS_PRODUCERS."""
+    return PRODUCER.iter_unpack(_section(payload, ENVELOPE_BYTES))
 
 
 def read_attributes(payload: Buffer) -> list[RecordAttributes]:
     """Decode a batch entry's record attributes, whose ranges are indexes within the batch."""
-    view = memoryview(payload)
-    if not view[1] & HAS_ATTRIBUTES:
+    if not payload[1] & HAS_ATTRIBUTES:
         return []
-    start = ENVELOPE_BYTES + _LENGTH.size
-    (length,) = _LENGTH.unpack_from(view, ENVELOPE_BYTES)
-    return [RecordAttributes(*each) for each in cbor2.loads(view[start : start + length])]
+    return [RecordAttributes(*each) for each in cbor2.loads(_last_section(payload))]
 
 
 def read_stamp(payload: Buffer) -> bytes:
     """Return a batch entry's encoded stream IDs, or nothing if they are implicit."""
-    if not payload[1] & HAS_STAMP:
-        return b""
-    start = ENVELOPE_BYTES + _LENGTH.size
-    return bytes(payload[start : start + _LENGTH.unpack_from(payload, ENVELOPE_BYTES)[0]])
+    return bytes(_last_section(payload)) if payload[1] & HAS_STAMP else b""
+
+
+def _last_section(payload: Buffer) -> memoryview:
+    skipped = _LENGTH.size + len(_section(payload, ENVELOPE_BYTES)) if payload[1] & HAS_PRODUCERS else 0
+    return _section(payload, ENVELOPE_BYTES + skipped)
+
+
+def _section(payload: Buffer, at: int) -> memoryview:
+    start = at + _LENGTH.size
+    return memoryview(payload)[start : start + _LENGTH.unpack_from(payload, at)[0]]
 
 
 def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:

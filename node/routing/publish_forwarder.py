@@ -85,6 +85,8 @@ class PendingPublish(Struct, eq=False):
     after: PendingPublish | None = None
     """The client's previous publish. This one is refused unless that one is accepted."""
     kind: BatchKind = BatchKind.WHOLE
+    producers: bytes = b""
+    """See `Publish.producers`."""
     on_stall: Callable[[PlaitError], None] | None = None
     """If set, a publish that may be stored keeps waiting for a leader, and each failed search is reported here."""
     stall_ms: int = STALL_MS_MAX
@@ -223,7 +225,7 @@ class PublishQueue(Actor):
             pending.promise.abandon()
             if pending.attempt is None:
                 self._remove(pending)
-                pending.promise.reject(_disconnected_error())
+                pending.promise.reject(disconnected_error())
         if not any(pending.attempt is not None for pending in publishes):
             return
         if self._target == self._forwarder.node_id:
@@ -319,6 +321,7 @@ class PublishQueue(Actor):
                 wait_ms=pending.wait_left_ms(now_ns),
                 after=after,
                 kind=pending.kind,
+                producers=pending.producers,
             )
             forwarder.replicas.store(self._group, publish)
             return
@@ -326,6 +329,9 @@ class PublishQueue(Actor):
             self._stream, self._sequence = self._stream + 1, 0
         sequence, self._sequence = self._sequence, self._sequence + 1
         kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0
+        optional = [after, kind, pending.producers]
+        while optional and not optional[-1]:  # older nodes do not know them
+            optional.pop()
         head = [
             PUBLISH,
             self._group,
@@ -336,7 +342,7 @@ class PublishQueue(Actor):
             sequence,
             pending.client,
             pending.wait_left_ms(now_ns),
-            *([after, kind] if kind else [after] if after else []),
+            *optional,
         ]
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
@@ -398,7 +404,7 @@ class PublishQueue(Actor):
         pending.maybe_stored |= error.unknown
         if pending.promise.abandoned:
             self._remove(pending)
-            pending.promise.reject(_disconnected_error())
+            pending.promise.reject(disconnected_error())
         else:
             self._waiting[pending.number] = pending
         target = self._target
@@ -537,6 +543,10 @@ class PublishForwarder:
             queue = self._queues[group] = PublishQueue(self, group, name)
         queue.enqueue(pending)
 
+    def is_busy(self, group: int) -> bool:
+        """Return whether a publish to the partition is queued or awaiting a response."""
+        return bool(self._queues.get(group))
+
     def client_gone(self, client: str) -> None:
         """Abandon all pending publishes of a disconnected client."""
         for queue in self._queues.values():
@@ -586,7 +596,7 @@ def unknown_outcome_error(partition_name: str) -> OutcomeUnknown:
     )
 
 
-def _disconnected_error() -> Closed:
+def disconnected_error() -> Closed:
     return Closed("the client disconnected; its publish may or may not be stored")
 
 

@@ -116,7 +116,7 @@ class RpcServer:
         publish = Publish(
             payload, read_header(payload), owner, (incarnation, request), via_node=node, wait_ms=wait_ms
         )
-        publish.after, publish.kind = (*optional, 0, 0)[:2]
+        publish.after, publish.kind, publish.producers = (*optional, *(0, 0, b"")[len(optional) :])[:3]
         forwarded = _ForwardedPublish((incarnation, number), term, publish)
         streams = self._streams.setdefault(node, {})
         stream = streams.get(group) or streams.setdefault(group, ReorderBuffer())

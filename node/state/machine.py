@@ -22,6 +22,7 @@ from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.records.entries import (
     HAS_ATTRIBUTES,
+    HAS_PRODUCERS,
     HAS_STAMP,
     KEEPS_SENDERS,
     KIND_BATCH,
@@ -32,6 +33,7 @@ from node.records.entries import (
     decode_commands,
     read_attributes,
     read_envelope,
+    read_producers,
     read_stamp,
 )
 from node.records.redis.stream_ids import Stamp
@@ -329,6 +331,9 @@ class PartitionState:
                 log_time_ms,
                 keeps_senders,
             )
+        elif envelope.flags & HAS_PRODUCERS:
+            for offset, producer in enumerate(read_producers(entry.payload), header.base_offset):
+                self.producers.record(*producer, 1, offset, log_time_ms, keeps_senders)
         if envelope.forward_incarnation:
             forward_id = envelope.forward_incarnation, envelope.forward_request
             self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)

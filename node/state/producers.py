@@ -14,7 +14,7 @@ Where Kafka versions differ:
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
@@ -290,8 +290,27 @@ class SpeculativeProducers:
         self._proposed.setdefault(producer_id, []).append(batch)
         self._order.append((base_offset, producer_id))
 
+    def are_next(self, records: Iterable[tuple[int, int, int]]) -> bool:
+        """Return whether each (producer id, epoch, sequence number) is in order and its producer's only record."""
+        self.drop_applied()
+        seen = set(self._proposed)
+        for producer_id, epoch, sequence in records:
+            known = self._table.get(producer_id)
+            if producer_id in seen or (
+                known is not None and (epoch, sequence) != (known.epoch, (known.batches[-1][1] + 1) % SEQUENCES)
+            ):
+                return False
+            seen.add(producer_id)
+        return True
+
+    def begin_each(self, records: Iterable[tuple[int, int, int]], base_offset: int) -> None:
+        """Register the records of a merged batch, which `are_next` has just accepted."""
+        for offset, (producer_id, epoch, sequence) in enumerate(records, base_offset):
+            self._proposed[producer_id] = [(epoch, sequence, sequence)]
+            self._order.append((offset, producer_id))
+
     def withdraw(self) -> None:
-        """Undo the last `begin`, because its batch will not be proposed."""
+        """Undo the last registration, because its batch will not be proposed."""
         _, producer_id = self._order.pop()
         proposed = self._proposed[producer_id]
         proposed.pop()

@@ -28,7 +28,7 @@ def native_single(cluster):
         yield repeat(20, partial(client.queue("native-single").publish, BODY))
 
 
-@request_path(calls_max=255)
+@request_path(calls_max=185)
 def native_shared(cluster):
     yield from _publishers(cluster, ["native-shared"] * CONNECTIONS)
 

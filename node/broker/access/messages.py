@@ -38,9 +38,10 @@ class SessionPublisher(GuardedService):
         client: str,
         wait_ms: int = -1,
         flow: FlowControl | None = None,
+        is_alone: bool = False,
     ) -> Promise[Published]:
         return self._broker.publisher.publish(
-            self._guard.key("write", name), partition, batch, client, wait_ms, flow
+            self._guard.key("write", name), partition, batch, client, wait_ms, flow, is_alone
         )
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:

@@ -15,7 +15,7 @@ from msgspec import Struct, msgpack
 from node.partition.backup.dead_letter_origins import origin_of
 from node.partition.backup.replica import TransferReplica
 from node.partition.context import PartitionContext
-from node.records.entries import HAS_ATTRIBUTES, batch_of, encode_batch, read_envelope
+from node.records.entries import HAS_ATTRIBUTES, HAS_PRODUCERS, batch_of, encode_batch, read_envelope, read_stamp
 from node.records.export_pages import PAGE_BATCHES, PAGE_BYTES, PAGE_FORMAT, Page, PageBatch
 from node.state.forward_dedup import NO_FORWARD_ID
 from node.structures.paged_ranges import PagedRanges, paged
@@ -182,8 +182,9 @@ class Exporter:
 
 
 def _without_attributes(entry: Entry) -> bytes:
-    """Drop the attributes, which the snapshot has, so that a page with the largest batch fits in a frame."""
+    """Drop the attributes and producers, which the snapshot has, so that the largest batch fits in a frame."""
     envelope = read_envelope(entry.payload)
-    if envelope.flags & HAS_ATTRIBUTES:
-        return encode_batch(envelope.log_time_ms, NO_FORWARD_ID, [batch_of(entry.payload)])
+    if envelope.flags & (HAS_ATTRIBUTES | HAS_PRODUCERS):
+        stamp = read_stamp(entry.payload)
+        return encode_batch(envelope.log_time_ms, NO_FORWARD_ID, [batch_of(entry.payload)], stamp=stamp)
     return bytes(entry.payload)

@@ -98,6 +98,16 @@ class BatchBuilder:
                 return
         self._append_general(delta, value, key, packed)
 
+    def append_encoded(self, fields: bytes, timestamp_ms: int) -> None:
+        """Add a record whose key, value and headers are already encoded."""
+        if timestamp_ms != self._timestamp_ms:
+            self._set_timestamp(timestamp_ms)
+        deltas = self._timestamp_prefix + varint(self.count)
+        length = varint(len(deltas) + len(fields))
+        self.count += 1
+        self._parts += (length, deltas, fields)
+        self.size_bytes += len(length) + len(deltas) + len(fields)
+
     def _append_general(self, delta: int, value: Buffer | None, key: Buffer | None, packed: bytes) -> None:
         parts = [self._timestamp_prefix, varint(delta), *_length_prefixed(key), *_length_prefixed(value), packed]
         size = sum(map(len, parts))

@@ -205,6 +205,7 @@ GATEWAY_WORKLOADS = (
     "strings",
     "kafka groups",
     "redis groups",
+    "merged publishes",
 )
 OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
 _RARE = {"power cut everywhere": 0.4, "old disk": 0.4, "empty disk": 0.5, "rot": 0.7}

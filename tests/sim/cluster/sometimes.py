@@ -143,6 +143,7 @@ GATEWAY_STATES = (
     "log truncated",
     "refused message counted",
     "pipelined batch refused",
+    "single publish repeated",
     "ready messages evicted",
     "cancelled consumer settled",
     "visibility changed",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -20,6 +22,7 @@ from tests.sim.cluster.gateways.workload import (
     Client,
     Workload,
     outcome,
+    surely,
     until,
 )
 
@@ -31,6 +34,8 @@ PIPELINE_MAX = 60
 DEAD_LENGTH_MAX = 4
 FOLLOW_UP_S = 0.01
 """A pause after which a part of a burst is stored, so that more publishes could overtake a refused part."""
+TOGETHER_S = 0.25
+"""Interval at which the producers of single messages all publish."""
 
 
 @dataclass(slots=True)
@@ -187,6 +192,46 @@ class OrderedBatches(_Publishing):
                 for later in self.sent[number : sent.refused_after]:
                     if later.values[0].split()[0] == connection and later.values[0] in stored:
                         self.broken(f"events: {later.values[0]!r} overtook {sent.values[0]!r}: {sent.error!r}")
+
+
+class MergedPublishes(_Publishing):
+    """Each node has five idempotent producers of single messages. They resend until they have a result."""
+
+    clients_per_node = 5
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        self.cluster_settings = {"partition_in_flight_publishes": self.random.choice((2, 64))}
+        self.declare("jobs", {})
+        self._producer_ids = count(1_000)
+
+    async def run(self, client: Client) -> None:
+        producer_id, sequence = next(self._producer_ids), 0
+        while not self.healed.is_set():
+            await trio.sleep(TOGETHER_S - trio.current_time() % TOGETHER_S)
+            value, builder = client.next_value(), BatchBuilder(0, "none", producer_id, 0, sequence)
+            builder.append(value)
+            published = await surely(client, partial(self._publish, client, builder.build()))
+            if (stored := self.logs["jobs"].values[published.base_offset]) != value:
+                self.broken(f"jobs: {value!r} was reported at the offset of {stored!r}")
+            if published.duplicate:
+                self.reached("single publish repeated")
+            sequence += 1
+
+    async def _publish(self, client: Client, batch: bytes) -> Published:
+        publish = partial(client.broker.publisher.publish, "jobs", 0, batch)
+        promise = publish(client.name, -1, None, True)
+        if client.random.random() < 0.1:  # the connection breaks, and the producer resends on a new one
+            await trio.sleep(client.random.choice((0, 0.001, 0.1)))
+            client.broker.publisher.client_gone(client.name)
+            promise.abandon()
+            client.name += "+"
+            promise = publish(client.name, -1, None, True)
+        return await promise.wait()
+
+    async def finish(self, client: Client) -> None:
+        if len(set(values := self.logs["jobs"].values)) < len(values):
+            self.broken("jobs: a message is stored twice")
 
 
 def amqp_settings(arguments: dict[str, Any]) -> dict[str, Any]:

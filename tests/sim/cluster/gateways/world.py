@@ -21,7 +21,7 @@ from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
-from tests.sim.cluster.gateways.publishing import Fanout, OrderedBatches
+from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.workload import Client, Workload, until
@@ -35,6 +35,7 @@ WORKLOADS = {
     "strings": Strings,
     "kafka groups": KafkaGroups,
     "redis groups": RedisGroups,
+    "merged publishes": MergedPublishes,
 }
 
 

@@ -112,5 +112,7 @@ FIRST_SEEDS: dict[str, int] = {
     "previous term not compared": 15,
     "window not freed after a loss": 21,
     "node removed with its replicas": 5,
+    "producers of a merged batch forgotten": 7,
+    "merged duplicate accepted": 31,
 }
 """By name; 0 where a name is not here."""

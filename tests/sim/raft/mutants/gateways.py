@@ -30,6 +30,22 @@ MUTANTS = (
         workload="ordered batches",
     ),
     Mutant(
+        "producers of a merged batch forgotten",
+        (),
+        "Replicas do not record the sequence numbers of merged publishes, so a retry is stored again.",
+        (edit(PartitionState._apply_batch, ("elif envelope.flags & HAS_PRODUCERS:", "elif False:")),),
+        Layer.GATEWAYS,
+        workload="merged publishes",
+    ),
+    Mutant(
+        "merged duplicate accepted",
+        (),
+        "The leader does not check the sequence numbers of a merged batch.",
+        (edit(PublishHandler._accepts_each, ("and self._producers.are_next(", "and bool(")),),
+        Layer.GATEWAYS,
+        workload="merged publishes",
+    ),
+    Mutant(
         "cancelled consumers not in the snapshot",
         (),
         "After a restore, a cancelled consumer blocks the next single active consumer again.",

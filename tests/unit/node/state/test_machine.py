@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.model.topic_settings import TopicSettings
-from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_ATTRIBUTES, VERSION_DISCARDS
+from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_DISCARDS, VERSION_PRODUCERS
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from replication.machine.interface import Entry
 from tests.partition_commands import Command
@@ -156,7 +156,7 @@ def test_ack_on_a_missing_subscription_is_reported_lost() -> None:
 def test_newer_entry_and_snapshot_versions_are_rejected() -> None:
     state = PartitionState(is_queue=True)
     newer = bytearray(batch_entry(1, 0, b"a").payload)
-    newer[0] = VERSION_ATTRIBUTES + 1
+    newer[0] = VERSION_PRODUCERS + 1
     wrong = [
         Entry(1, 1, KIND_BATCH, 0, 1, bytes(newer)),
         Entry(1, 1, 99, 0, 0, b""),

@@ -1,0 +1,150 @@
+"""Merges the single messages that many idempotent producers publish to a busy partition into one batch.
+
+The batch's log entry lists each record's producer and sequence number, so a producer's retry is recognized as if
+it had sent a batch of its own. The leader accepts a merged batch only if it would accept each part at once.
+Otherwise the parts are sent singly, so that waiting, fairness, errors and duplicates work as without merging.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import partial
+from typing import Any
+
+from msgspec import Struct, field
+
+from cluster.model.features import LEVEL_7
+from node.partition.mailbox import Published
+from node.routing.publish_forwarder import PendingPublish, PublishForwarder, disconnected_error
+from plait.wire.batch import HEADER_BYTES, BatchBuilder, BatchHeader, read_header
+from plait.wire.batch.varint import read_varint
+from plait.wire.errors import NotFound, NotLeader, PlaitError
+from replication.runtime.actor import Actor
+from replication.runtime.environment import NS_PER_MS, Buffer
+from replication.runtime.promise import Promise
+
+PART_BYTES_MAX = 16 * 1024
+"""Size above which a publish gains little from merging."""
+MERGED_BYTES_MAX = 256 * 1024
+MERGED_RECORDS_MAX = 1_000
+PAUSE_MS = 1_000
+"""How long a partition's publishes go singly after its leader has refused a merged batch."""
+FIRST_RECORD_DELTAS = b"\0\0\0"
+"""The attributes, timestamp delta and offset delta that follow the length of a batch's first record."""
+PRODUCER_FIELDS = slice(43, 57)
+"""The producer id, epoch and sequence number in a batch header."""
+
+
+class _Partition(Struct, eq=False):
+    """A partition with collected publishes or a merged batch in flight."""
+
+    group: int
+    name: str
+    collected: deque[PendingPublish] = field(default_factory=deque)
+    behind: dict[str, list[PendingPublish]] = field(default_factory=dict)
+    """For each client with a collected or merged publish, its later ones, which must not overtake that."""
+
+
+class PublishMerger(Actor):
+    """Stands before the forwarder. Keeps at most one merged batch per partition in flight."""
+
+    def __init__(self, forwarder: PublishForwarder, max_batch_bytes: int) -> None:
+        super().__init__(forwarder.host, "publish merger")
+        self._forwarder = forwarder
+        self._bytes_max = min(MERGED_BYTES_MAX, max_batch_bytes)
+        self._partitions: dict[int, _Partition] = {}
+        self._paused: set[int] = set()
+
+    def publish(
+        self, group: int, name: str, batch: Buffer, header: BatchHeader, client: str, wait_ms: int, is_alone: bool
+    ) -> Promise[Published]:
+        """Send a validated batch. `is_alone` says that all earlier publishes of the client have ended."""
+        forwarder, partition = self._forwarder, self._partitions.get(group)
+        pending = PendingPublish(batch, len(batch), header, client, forwarder.now_ns(), wait_ms)
+        if partition is not None and client in partition.behind:
+            partition.behind[client].append(pending)
+        elif is_alone and (partition is not None or forwarder.is_busy(group)) and self._can_merge(group, pending):
+            if partition is None:
+                partition = self._partitions[group] = _Partition(group, name)
+                self.post(partition, always=True)
+            partition.collected.append(pending)
+            partition.behind[client] = []
+        else:
+            forwarder.send(group, name, pending)
+        return pending.promise
+
+    def _can_merge(self, group: int, pending: PendingPublish) -> bool:
+        header = pending.header
+        if header.count > 1 or header.attributes or header.producer_id < 0 or pending.size_bytes > PART_BYTES_MAX:
+            return False
+        pending.batch = batch = bytes(pending.batch)
+        is_plain = batch.startswith(FIRST_RECORD_DELTAS, read_varint(batch, HEADER_BYTES)[1])
+        return is_plain and group not in self._paused and self._forwarder.features() >= LEVEL_7
+
+    def handle(self, messages: list[Any]) -> None:
+        for partition in messages:
+            if partition is None:  # the alarm
+                self._paused.clear()
+            else:
+                self._send_next(partition)
+
+    def _send_next(self, partition: _Partition) -> None:
+        parts: list[PendingPublish] = []
+        collected, room_bytes = partition.collected, 0 if partition.group in self._paused else self._bytes_max
+        while collected and len(parts) < MERGED_RECORDS_MAX and collected[0].size_bytes <= room_bytes:
+            if (part := collected.popleft()).promise.abandoned:
+                self._send_singly(partition, part)
+            else:
+                parts.append(part)
+                room_bytes -= part.size_bytes
+        if len(parts) > 1:
+            merged = _merged(parts, f"merged/{partition.group}")
+            self._forwarder.send(partition.group, partition.name, merged)
+            merged.promise.then(partial(self._on_result, partition, parts))
+            return
+        collected.extendleft(parts)
+        while collected:
+            self._send_singly(partition, collected.popleft())
+        del self._partitions[partition.group]
+
+    def _on_result(self, partition: _Partition, parts: list[PendingPublish], sent: Promise[Published]) -> None:
+        self.post(partition, always=True)
+        error = sent.error
+        if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotLeader | NotFound)):
+            self._paused.add(partition.group)
+            if self.alarm_ns is None:
+                self.host.alarm(self._forwarder.now_ns() + PAUSE_MS * NS_PER_MS, self, None)
+            for part in parts:
+                self._send_singly(partition, part)
+            return
+        for index, part in enumerate(parts):
+            for later in partition.behind.pop(part.client):
+                self._forward(partition, later)
+            if sent.value is not None:
+                part.promise.resolve(sent.value.part(index))
+            else:
+                part.promise.complete_from(sent)
+
+    def _send_singly(self, partition: _Partition, part: PendingPublish) -> None:
+        for pending in (part, *partition.behind.pop(part.client)):
+            self._forward(partition, pending)
+
+    def _forward(self, partition: _Partition, pending: PendingPublish) -> None:
+        if pending.promise.abandoned:
+            pending.promise.reject(disconnected_error())
+        else:
+            self._forwarder.send(partition.group, partition.name, pending)
+
+
+def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:
+    builder = BatchBuilder()
+    producers: list[bytes] = []
+    for part in parts:
+        batch = bytes(part.batch)
+        start = read_varint(batch, HEADER_BYTES)[1] + len(FIRST_RECORD_DELTAS)
+        builder.append_encoded(batch[start:], part.header.base_timestamp_ms)
+        producers.append(batch[PRODUCER_FIELDS])
+    batch = builder.build()
+    merged = PendingPublish(batch, len(batch), read_header(batch), client, parts[-1].arrived_ns, wait_ms=0)
+    merged.producers = b"".join(producers)
+    return merged
