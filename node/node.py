@@ -37,6 +37,7 @@ from cluster.model.features import FEATURES, LEVEL_7
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.redis_key_commands import KeyCommand, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
+from cluster.model.topic_settings import pinned_node
 from node.broker.auto_delete.dead_letter_drain import AutoDeleter, DeadLetterProbe
 from node.broker.auto_delete.ephemeral_subscriptions import EphemeralSubscriptions
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
@@ -614,7 +615,10 @@ class Node:
             self._feature_upgrader.reconcile()
         elif isinstance(result.command, CreateTopic) and isinstance(result.value, Topic):
             self._exclusives.created(result.value.settings)
-        elif isinstance(result.command, ResizeTopic | DeleteTopic | ChangeClusterSettings | ActivateFeatures):
+        elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
+            if not pinned_node(result.value.settings):  # clients may create and delete one for each request
+                self._controller.reconcile()
+        elif isinstance(result.command, ResizeTopic | ChangeClusterSettings | ActivateFeatures):
             self._controller.reconcile()  # the balance, replica count or move limits may have changed
         elif (
             isinstance(result.command, CompleteReassignment) and not self.metadata.catalogue.assignments.unsettled

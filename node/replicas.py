@@ -427,7 +427,8 @@ class Replicas:
                 callback(group_id)
         if local is not None:
             local.ready.set()  # wake the waiters, so they see the deletion
-        self.coordinators.forget_topic(topic.topic_id)
+        if topic.kind == "topic":  # a queue has no offsets or groups
+            self.coordinators.forget_topic(topic.topic_id)
         self._notify_change()
 
     def _notify_change(self) -> None:

@@ -70,6 +70,18 @@ def amqp_direct_reply(cluster):
     yield from _request_and_reply(cluster, "amqp-direct-requests", lambda _: DIRECT_REPLY_TO)
 
 
+@request_path(calls_max=4500)
+def amqp_temporary_queue(cluster):
+    with open_channel(cluster) as channel:
+
+        def request():
+            queue = channel.queue_declare("", exclusive=True).method.queue
+            channel.basic_cancel(channel.basic_consume(queue, print, auto_ack=True))
+            channel.queue_delete(queue)
+
+        yield repeat(10, request)
+
+
 @request_path(calls_max=280)
 def amqp_fanout_per_queue(cluster):
     queues = 20

@@ -59,7 +59,8 @@ class DeclaredQueues(BrokerService):
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
         check_features(LEVEL_6, self._catalogue.features)
         while clock.monotonic_ns() < until_ns:
-            await self._metadata.read_barrier()
+            if not self._owns(client, name):
+                await self._metadata.read_barrier()
             topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
@@ -88,6 +89,12 @@ class DeclaredQueues(BrokerService):
                 return False
             await self._admin.delete(name, topic_id).wait()
         return True
+
+    def _owns(self, client: str, name: str) -> bool:
+        """Return whether this is the client's exclusive queue. Its deletion by others waits for this node."""
+        topic = self._catalogue.topic(name)
+        owner = topic.settings.exclusive if topic and isinstance(topic.settings, QueueSettings) else None
+        return owner is not None and owner == self._exclusives.owner_id(client)
 
     async def _count(self, topic: Topic, touch: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 import plait
+from cluster.catalogue.machine import COORDINATORS
 from node.node import Node
 from replication.storage.wal import DEFERRED_BYTES_MAX
 from tests.integration.simulated_cluster import simulate
@@ -43,6 +44,24 @@ def test_exclusive_queue_syncs_only_if_its_messages_can_outlive_the_node(setting
             queue = await client.queue("replies", exclusive=True, **settings)
             count = await syncs_of_round_trips(world.nodes[2], queue)
             assert count in (range(MESSAGES, 10 * MESSAGES) if is_synced else range(3))
+
+    simulate(0, scenario)
+
+
+def test_temporary_queues_write_to_no_other_group_and_move_no_leader():
+    async def scenario(world):
+        def last_indexes():
+            return {group: log.last_index for group in range(1, COORDINATORS + 2) if (log := store.log(group))}
+
+        store = world.nodes[1].store
+        async with world.client(1) as client:
+            await client.queue("jobs")
+            await trio.sleep(30)
+            before = last_indexes()
+            for queue in [await client.queue(f"replies-{n}", exclusive=True, replicas=1) for n in range(10)]:
+                await queue.delete()
+                await trio.sleep(1)
+            assert last_indexes() == before
 
     simulate(0, scenario)
 
