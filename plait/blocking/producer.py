@@ -13,6 +13,7 @@ from plait.client.messages.delivery import DeliveryOptions
 from plait.client.messages.types import Headers, encode_message
 from plait.client.messages.values import Text, Value
 from plait.client.network.connection import closed_error
+from plait.client.publishing.accumulator import valid_timestamp
 from plait.client.publishing.producer import Producer as AsyncProducer
 from plait.client.runtime.event_loop import is_orderly
 
@@ -50,6 +51,8 @@ class Producer(ContextWrapper[AsyncProducer]):
         elif timestamp_ms is None and partition is None:
             self._inbox.put(value)
             return
+        if timestamp_ms is not None:
+            valid_timestamp(timestamp_ms)
         self._inbox.put((value, key, headers or None, timestamp_ms, partition))
 
     @copy_doc(AsyncProducer.flush)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import math
+import operator
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -27,6 +28,7 @@ from plait.client.publishing.sequencer import Batch, Outcome, Sequencer
 from plait.client.runtime.future import Future
 from plait.wire import Buffer
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
+from plait.wire.batch.builder import check_timestamp
 from plait.wire.batch.checks import HEADER_OVERHEAD_BYTES, check_header_count
 from plait.wire.batch.header import transactional
 from plait.wire.batch.priority import PreparedHeaders, PriorityBatchBuilder, partitioning_key
@@ -235,10 +237,14 @@ class Accumulator:
     ) -> tuple[OpenBatch, int]:
         """Add a record to its partition's open batch. Return the batch and the record's insertion index.
 
-        Raises RecordTooLarge, or NotFound for an unknown partition.
+        Raises RecordTooLarge, NotFound for an unknown partition, TypeError or ValueError, and then adds nothing.
         """
         if self.closed:
             raise self._connection.fatal or closed_error()
+        if timestamp_ms is not None:
+            timestamp_ms = valid_timestamp(timestamp_ms)
+        if partition is not None:
+            partition = _integer(partition, "partition must be an integer")
         size_bytes = record_size(value, key, headers)
         self.check_size(size_bytes)
         size_bytes += RECORD_OVERHEAD_BYTES
@@ -598,6 +604,20 @@ def _wait_ms(via: Connection, deadline_in_s: float) -> int:
     if not via.supports(FEATURE_WAIT) or not left_s < WAIT_S_MAX:
         return -1
     return max(0, int(left_s * 1_000))
+
+
+def valid_timestamp(timestamp_ms: int) -> int:
+    """Return a user's timestamp as an `int`. Raises TypeError or ValueError."""
+    timestamp_ms = _integer(timestamp_ms, "timestamp_ms must be an integer of Unix milliseconds")
+    check_timestamp(timestamp_ms)
+    return timestamp_ms
+
+
+def _integer(number: int, rule: str) -> int:
+    try:
+        return int(operator.index(number))
+    except TypeError:
+        raise TypeError(f"{rule}, got {number!r}") from None
 
 
 def record_size(value: bytes | None, key: bytes | None, headers: Sequence[tuple[str, Buffer | None]]) -> int:

@@ -10,8 +10,7 @@ from anyio.lowlevel import checkpoint
 
 from plait.client.messages.types import Message, Received, encode_message
 from plait.client.messages.values import Text, Value, is_structured
-from plait.client.publishing.accumulator import record_size
-from plait.wire.batch.builder import check_timestamp
+from plait.client.publishing.accumulator import record_size, valid_timestamp
 from plait.wire.batch.priority import PreparedHeaders
 from plait.wire.errors import PlaitError
 from plait.wire.headers.delivery import read_delivery
@@ -56,7 +55,7 @@ async def encode_all(messages: Collection[Publishable], for_queue: bool) -> tupl
             value, key, headers, timestamp_ms = record = encode_one(message)
             largest_bytes = max(largest_bytes, record_size(value, key, headers))
             if timestamp_ms is not None:
-                _check_timestamp(timestamp_ms)
+                valid_timestamp(timestamp_ms)
             if for_queue and headers and type(headers) is not PreparedHeaders:
                 read_delivery(headers)
         except (TypeError, ValueError, PlaitError) as error:
@@ -68,9 +67,3 @@ async def encode_all(messages: Collection[Publishable], for_queue: bool) -> tupl
         if len(records) % YIELD_MESSAGES == 0:
             await checkpoint()
     return records, largest_bytes
-
-
-def _check_timestamp(timestamp_ms: object) -> None:
-    if not isinstance(timestamp_ms, int):
-        raise TypeError(f"timestamp_ms must be an integer of Unix milliseconds, got {timestamp_ms!r}")
-    check_timestamp(timestamp_ms)

@@ -6,6 +6,8 @@ import warnings
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import partial
+from itertools import product
 from uuid import UUID
 
 import msgspec
@@ -126,6 +128,20 @@ def test_one_invalid_message_stops_the_whole_list(client, message, error, told):
         queue.publish_many([b"first", message])
     queue.publish_many([bytes(100)])
     assert queue.backlog().records == 1
+
+
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+def test_invalid_number_fails_only_its_own_message(client, kind):
+    destination = getattr(client, kind)("orders", partitions=1)
+    for name, number in product(("timestamp_ms", "partition"), (-5, 2**63, 0.0, "0")):
+        refused = partial(pytest.raises, (TypeError, ValueError, plait.NotFound), match=name.removesuffix("_ms"))
+        with refused():
+            destination.publish(b"bad", **{name: number})
+        with refused(), destination.producer() as producer:
+            producer.send(b"bad", **{name: number})
+        with refused(), client.transaction("orders") as transaction:
+            transaction.publish(destination, b"bad", **{name: number})
+    assert destination.publish(b"good").offset == 0
 
 
 def test_publish_many_sees_a_raised_record_limit(client):
