@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import threading
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterable
+from threading import local
 from typing import Any, Generic, TypeVar
 
 import structlog
@@ -19,7 +19,9 @@ U = TypeVar("U")
 _logger = structlog.get_logger("plait.actors")
 
 
-class _Thread(threading.local):
+class _Thread(local):
+    """One process may run brokers in several threads. A context variable would leak into spawned tasks."""
+
     is_in_turn = False
     """Whether the running coroutine belongs to `Coroutines` (coroutines.py), and not to a trio task."""
 

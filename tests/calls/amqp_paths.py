@@ -70,7 +70,7 @@ def amqp_direct_reply(cluster):
     yield from _request_and_reply(cluster, "amqp-direct-requests", lambda _: DIRECT_REPLY_TO)
 
 
-@request_path(calls_max=4500)
+@request_path(calls_max=3300, tasks_max=13)
 def amqp_temporary_queue(cluster):
     with open_channel(cluster) as channel:
 

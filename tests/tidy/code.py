@@ -37,7 +37,7 @@ BANNED_IMPORTS = {
 }
 """Modules that the server's packages must not import, and what to do instead."""
 
-ALLOWED_NAMES = {"random": {"Random"}, "io": {"BytesIO"}}
+ALLOWED_NAMES = {"random": {"Random"}, "io": {"BytesIO"}, "threading": {"local"}}
 """Types that may be imported from banned modules."""
 
 BANNED_CALLS = {

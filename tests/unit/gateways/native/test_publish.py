@@ -33,8 +33,8 @@ def test_publish_response_has_partition_and_offset() -> None:
     assert talk.say(core.Publish(2, "orders", -1), payload=sent) == [
         Ok(2, [2, 17, 1_000, 0, True], memoryview(b""))
     ]
-    name, partition, payload, client, wait_ms, _ = talk.broker.asked[0].arguments
-    assert wait_ms == -1
+    name, partition, payload, client, wait_ms, _, is_alone = talk.broker.asked[0].arguments
+    assert (wait_ms, is_alone) == (-1, True)
     assert (name, partition, bytes(payload), client) == ("orders", -1, sent, "native/1")
     assert isinstance(payload, memoryview)
     assert talk.counters.publishes == 1
