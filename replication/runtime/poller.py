@@ -19,7 +19,7 @@ from replication.runtime.turn import Stage, Turn
 
 HOLD_S = 0.005
 """Time after which a busy poller lets trio run its timers and other sockets."""
-LINGER_S = 0.001
+LINGER_S = 0.003
 """How long the poller waits for more input before it returns to trio."""
 FAST_S_MAX = 0.002
 """Writes may run on the event loop only while their moving average is below this."""
