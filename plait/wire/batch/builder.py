@@ -201,6 +201,9 @@ def _value_parts(values: Sequence[bytes]) -> list[bytes]:
 
     The leading 0 is the previous record's header count.
     """
+    if len(values) == 1:  # a single publish
+        length = len(values[0])
+        return [_DELTA_RANGES[0][2][length][1:], SHORT[0], _PREFIXES[length], values[0], b"\0"]
     parts: list[bytes] = []
     for first, last, heads in _DELTA_RANGES:
         chunk = values[first:last]
