@@ -172,8 +172,10 @@ async def test_redrive_waits_for_a_full_target(plait_broker: PlaitBroker) -> Non
             await dead.redrive()
         assert (await dead.stop_redrive()).state == "running"
         assert await take(queue, 2) == [b"2", b"1"]
-        await arrived(dead, 0)
-        assert (await dead.redriven()).moved == 1
+        with anyio.fail_after(20):
+            while found.waiting:  # the target can deliver the message before the source records its move
+                found = await dead.redriven()
+        assert (found.moved, (await dead.backlog()).records) == (1, 0)
 
 
 async def test_a_forged_header_reaches_no_other_queue_and_no_other_namespace(plait_broker: PlaitBroker) -> None:
