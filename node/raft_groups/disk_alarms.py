@@ -35,11 +35,14 @@ _logger = structlog.get_logger("plait.node")
 class DiskAlarms:
     """Broadcasts this node's disk pressure and records that of its peers."""
 
-    def __init__(self, peers: Peers, pressure: NodePressure, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, peers: Peers, pressure: NodePressure, changed: Callable[[], None], is_dead: Callable[[int], bool]
+    ) -> None:
         """`changed` is called when the disk pressure level of any node changes."""
         self._peers = peers
         self._pressure = pressure
         self._changed = changed
+        self._is_dead = is_dead
         self._local = DiskPressure()
         self._acknowledged: dict[int, list[str]] = {}
         """The report that each peer last acknowledged."""
@@ -77,16 +80,14 @@ class DiskAlarms:
     def _others_can_serve(self) -> bool:
         """Return whether a majority of the nodes remains without this one. If not, withdrawing helps no client.
 
+        A node that is down and declared dead does not count, because its replicas move to the others.
         Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
         """
         peers = self._peers
-        own = peers.identity.node_id
-        others = [
-            node
-            for node in peers.nodes_up()
-            if node not in peers.withdrawn or (peers.has_withdrawn and node > own)
-        ]
-        return 2 * len(others) > len(peers.nodes_known()) + 1
+        own, up = peers.identity.node_id, peers.nodes_up()
+        members = [node for node in peers.nodes_known() if node in up or not self._is_dead(node)]
+        others = [node for node in up if node not in peers.withdrawn or (peers.has_withdrawn and node > own)]
+        return 2 * len(others) > len(members) + 1
 
     def _forget_removed(self) -> None:
         known = self._peers.nodes_known()

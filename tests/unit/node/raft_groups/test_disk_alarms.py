@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -28,6 +29,10 @@ class Links:
         self.handler: Any = None
         self.withdrawn: set[int] = set()
         self.has_withdrawn = False
+        self.identity = SimpleNamespace(node_id=1)
+
+    def set_withdrawn(self, node: int, withdrawn: bool) -> None:
+        self.has_withdrawn = withdrawn
 
     def serve(self, channel: str, handler: Any) -> None:
         self.handler = handler
@@ -54,7 +59,8 @@ class Links:
 class Harness:
     def __init__(self) -> None:
         self.links, self.pressure, self.changes = Links(), NodePressure(), 0
-        self.alarms = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed)
+        self.dead: set[int] = set()
+        self.alarms = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed, self.dead.__contains__)
 
     def changed(self) -> None:
         self.changes += 1
@@ -120,3 +126,15 @@ def test_pressure_of_a_removed_node_is_cleared() -> None:
     harness.links.known.remove(2)
     harness.poll(100)
     assert (harness.pressure.peer_disk_pressure, harness.changes) == ({}, 2)
+
+
+@pytest.mark.parametrize(
+    ("up", "down", "dead", "withdraws"),
+    [([2, 3], [4], [], False), ([2, 3], [4], [4], True), ([2], [3], [3], False), ([2], [], [2], False)],
+)
+def test_dead_node_does_not_keep_a_hung_one_from_withdrawing(up, down, dead, withdraws):
+    harness = Harness()
+    harness.links.up, harness.links.known = up, up + down
+    harness.dead.update(dead)
+    harness.alarms.update(0, "none", hung=True)
+    assert harness.links.has_withdrawn == withdraws
