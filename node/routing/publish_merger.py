@@ -15,6 +15,7 @@ from msgspec import Struct, field
 
 from cluster.model.features import LEVEL_7
 from node.partition.mailbox import Published
+from node.records.entries import PRODUCER
 from node.routing.publish_forwarder import PendingPublish, PublishForwarder, disconnected_error
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, BatchHeader, read_header
 from plait.wire.batch.varint import read_varint
@@ -31,8 +32,6 @@ PAUSE_MS = 1_000
 """How long a partition's publishes go singly after its leader has refused a merged batch."""
 FIRST_RECORD_DELTAS = b"\0\0\0"
 """The attributes, timestamp delta and offset delta that follow the length of a batch's first record."""
-PRODUCER_FIELDS = slice(43, 57)
-"""The producer id, epoch and sequence number in a batch header."""
 
 
 class _Partition(Struct, eq=False):
@@ -77,9 +76,10 @@ class PublishMerger(Actor):
         header = pending.header
         if header.count > 1 or header.attributes or header.producer_id < 0 or pending.size_bytes > PART_BYTES_MAX:
             return False
+        if group in self._paused or self._forwarder.features() < LEVEL_7:
+            return False
         pending.batch = batch = bytes(pending.batch)
-        is_plain = batch.startswith(FIRST_RECORD_DELTAS, read_varint(batch, HEADER_BYTES)[1])
-        return is_plain and group not in self._paused and self._forwarder.features() >= LEVEL_7
+        return batch.startswith(FIRST_RECORD_DELTAS, read_varint(batch, HEADER_BYTES)[1])
 
     def handle(self, messages: list[Any]) -> None:
         for partition in messages:
@@ -140,10 +140,10 @@ def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:
     builder = BatchBuilder()
     producers: list[bytes] = []
     for part in parts:
-        batch = bytes(part.batch)
+        batch, header = bytes(part.batch), part.header
         start = read_varint(batch, HEADER_BYTES)[1] + len(FIRST_RECORD_DELTAS)
-        builder.append_encoded(batch[start:], part.header.base_timestamp_ms)
-        producers.append(batch[PRODUCER_FIELDS])
+        builder.append_encoded(batch[start:], header.base_timestamp_ms)
+        producers.append(PRODUCER.pack(header.producer_id, header.producer_epoch, header.base_sequence))
     batch = builder.build()
     merged = PendingPublish(batch, len(batch), read_header(batch), client, parts[-1].arrived_ns, wait_ms=0)
     merged.producers = b"".join(producers)

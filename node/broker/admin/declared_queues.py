@@ -58,14 +58,15 @@ class DeclaredQueues(BrokerService):
         clock, pause_ms = self._clock, DELETION_POLL_MS
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
         check_features(LEVEL_6, self._catalogue.features)
+        own = self._exclusives.owner_id(client)
         while clock.monotonic_ns() < until_ns:
-            if not self._owns(client, name):
+            if _owner_of(self._catalogue.topic(name)) != own:  # a deletion of its own queue waits for this node
                 await self._metadata.read_barrier()
             topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
-            owner = topic.settings.exclusive if isinstance(topic.settings, QueueSettings) else None
-            if owner is None or owner == self._exclusives.owner_id(client):
+            owner = _owner_of(topic)
+            if owner is None or owner == own:
                 with suppress(NotFound):
                     if (status := await self._count(topic, touch)) is not None:
                         return status
@@ -90,12 +91,6 @@ class DeclaredQueues(BrokerService):
             await self._admin.delete(name, topic_id).wait()
         return True
 
-    def _owns(self, client: str, name: str) -> bool:
-        """Return whether this is the client's exclusive queue. Its deletion by others waits for this node."""
-        topic = self._catalogue.topic(name)
-        owner = topic.settings.exclusive if topic and isinstance(topic.settings, QueueSettings) else None
-        return owner is not None and owner == self._exclusives.owner_id(client)
-
     async def _count(self, topic: Topic, touch: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         pending = [self._rpc.call(group, QueueCountsRpc()) for group in topic.groups]
@@ -113,3 +108,8 @@ class DeclaredQueues(BrokerService):
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())
+
+
+def _owner_of(topic: Topic | None) -> str | None:
+    """Return the id of the connection that owns an exclusive queue, and otherwise None."""
+    return topic.settings.exclusive if topic is not None and isinstance(topic.settings, QueueSettings) else None
