@@ -654,6 +654,8 @@ class Node:
         if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
+        if self.metadata.catalogue.features_used >= LEVEL_7:
+            self.store.keep_wal_files()
 
     def _rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""

@@ -79,6 +79,9 @@ class Disk(Protocol):
 
     def make_folder(self, folder: str) -> None: ...
 
+    def link(self, source: str, target: str) -> None:
+        """Give a file a second name, which is durable after `sync_folder`. Some file systems raise OSError."""
+
     def rename(self, source: str, target: str) -> None:
         """Replace `target` atomically. The rename is durable only after `sync_folder`."""
 

@@ -125,6 +125,9 @@ class RealDisk:
     def make_folder(self, folder: str) -> None:
         os.makedirs(self._path(folder), exist_ok=True)
 
+    def link(self, source: str, target: str) -> None:
+        os.link(self._path(source), self._path(target))
+
     def rename(self, source: str, target: str) -> None:
         os.replace(self._path(source), self._path(target))
 

@@ -19,7 +19,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from plait.wire.errors import StorageDamaged
-from replication.storage.wal_format import FORMAT_VERSION
 
 INDEX_UNKNOWN = (1 << 63) - 1
 """Last index of a range whose end is unknown."""
@@ -108,7 +107,7 @@ class Damage(Struct, frozen=True):
 
 def newer_format(file: str, version: int) -> StorageFailed:
     return StorageFailed(
-        f"{file} has storage format {version}, but this version of Plait reads only format {FORMAT_VERSION}. "
+        f"{file} has storage format {version}, which this version of Plait cannot read. "
         "Nothing was changed. Use a newer version of Plait"
     )
 

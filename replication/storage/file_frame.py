@@ -21,6 +21,8 @@ _CRC = Struct("<I")
 _SEED = Struct("<QQ")
 HEADER_BYTES = _HEADER.size + _CRC.size
 CONTENT_START = HEADER_BYTES
+KEPT_WAL_VERSION = 2
+"""The format version of a segment that was a WAL file. Older releases refuse it before they change anything."""
 
 
 class UnreadableDirectory(Exception):
@@ -38,6 +40,7 @@ class DirectoryHeader(msgspec.Struct, frozen=True):
     second_position: int
     size_bytes: int
     crc: int
+    version: int
 
     @property
     def seed(self) -> int:
@@ -50,12 +53,21 @@ def seed_of(salt: int, number: int) -> int:
 
 
 def write_directory(
-    file: File, magic: bytes, number: int, salt: int, content_end: int, rows: int, directory: bytes
+    file: File,
+    magic: bytes,
+    number: int,
+    salt: int,
+    content_end: int,
+    rows: int,
+    directory: bytes,
+    *,
+    was_wal: bool = False,
 ) -> DirectoryHeader:
     """Write both copies of the directory and header (blocking, not synced). Raises OSError."""
     second = align(content_end + len(directory))
     crc = crc32c(directory, seed_of(salt, number))
-    header = DirectoryHeader(magic, rows, number, salt, content_end, second, len(directory), crc)
+    version = KEPT_WAL_VERSION if was_wal else FORMAT_VERSION
+    header = DirectoryHeader(magic, rows, number, salt, content_end, second, len(directory), crc, version)
     encoded = _encode(header)
     file.pwrite([directory], content_end)
     file.pwrite([directory, encoded], second)
@@ -86,7 +98,7 @@ def _read(file: File, size_bytes: int, position: int) -> bytes:
 def _encode(header: DirectoryHeader) -> bytes:
     body = _HEADER.pack(
         header.magic,
-        FORMAT_VERSION,
+        header.version,
         header.rows,
         header.number,
         header.salt,
@@ -102,6 +114,6 @@ def _decode(data: bytes, magic: bytes) -> DirectoryHeader | None:
     if len(data) < HEADER_BYTES or crc32c(data[: _HEADER.size]) != _CRC.unpack_from(data, _HEADER.size)[0]:
         return None
     found, version, rows, number, salt, first, second, size_bytes, crc = _HEADER.unpack_from(data)
-    if found != magic or version != FORMAT_VERSION:
+    if found != magic or not FORMAT_VERSION <= version <= KEPT_WAL_VERSION:
         return None
-    return DirectoryHeader(magic, rows, number, salt, first, second, size_bytes, crc)
+    return DirectoryHeader(magic, rows, number, salt, first, second, size_bytes, crc, version)

@@ -3,7 +3,8 @@
     capture ─> WAL barrier ─> write segments ─> write snapshot file N ─> free memory ─> delete WAL files up to N
 
 The flush commits when snapshot file N is durable. After an earlier crash the WAL files still exist, and recovery
-deletes the new segments. Entries that are no longer needed are not copied.
+deletes the new segments. Entries that are no longer needed are not copied, nor are large payloads if their WAL
+file can become a segment (`kept_wal.py`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import DISK_FULL, Environment
 from replication.storage import segments
 from replication.storage.damage import Damage
+from replication.storage.kept_wal import find_payloads
 from replication.storage.log import GroupLog
 from replication.storage.ranges import overlaps
 from replication.storage.recovery import remove_wal_file
@@ -108,6 +110,7 @@ class Flusher:
         self.damaged: dict[int, None] = {}
         """Damaged WAL files, which are renamed after the flush instead of deleted."""
         self.schedule = SnapshotSchedule(environment.clock, settings)
+        self.may_keep_wal_files = False
         self.flushes = 0
         self.out_of_space = False
 
@@ -241,18 +244,49 @@ class Flusher:
     async def _write_segments(self, captured: list[GroupCapture], through: int, written: list[int]) -> None:
         dedicated_bytes = self._settings.segment_own_bytes
         shared: list[GroupCapture] = []
+        kept = await self._keep_wal_file(captured, through, written)
         for item in captured:
+            if item.log.group in kept:
+                continue
             if item.install is not None:
                 await self._write_staged(item, item.install, through, written)
             if sum(len(entry.payload) for entry in item.entries) >= dedicated_bytes:
-                await self._write_file([item], through, written)
+                await self._write_file(self._new_segment(), [item], through, written)
             else:
                 shared.append(item)
-        await self._write_file(shared, through, written)
+        await self._write_file(self._new_segment(), shared, through, written)
 
-    async def _write_file(self, items: list[GroupCapture], through: int, written: list[int]) -> None:
+    async def _keep_wal_file(self, captured: list[GroupCapture], through: int, written: list[int]) -> set[int]:
+        """Make WAL file `through` a segment if large, needed payloads fill it. Return the groups stored in it."""
+        settings, offload = self._settings, partial(self._environment.tasks.offload, THREAD_QUEUE)
+        if not self.may_keep_wal_files or through in self.damaged:
+            return set()
+        sizes = {
+            (item.log.group, entry.index): len(entry.payload)
+            for item in captured
+            if item.install is None
+            for entry in item.entries
+            if len(entry.payload) >= settings.keep_wal_entry_bytes and is_needed(entry, item.keep_above, item.live)
+        }
+        if sum(sizes.values()) * 100 < settings.wal_file_bytes * settings.keep_wal_percent:
+            return set()
+        new = self._new_segment()
+        kept = await offload(
+            partial(find_payloads, self._environment.disk, through, sizes, settings.keep_wal_percent)
+        )
+        if kept is None or not await offload(partial(new.keep, kept)):
+            return set()
+        groups = {group for group, _, _, _ in kept.positions}
+        await self._write_file(new, [item for item in captured if item.log.group in groups], through, written)
+        return groups
+
+    def _new_segment(self) -> NewSegment:
+        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
+
+    async def _write_file(
+        self, new: NewSegment, items: list[GroupCapture], through: int, written: list[int]
+    ) -> None:
         """Write the groups' needed entries, if there are any, to one segment file."""
-        new = NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
         try:
             for chunk in _chunks(items):
                 await self._environment.tasks.offload(THREAD_QUEUE, partial(_write_chunk, new, chunk, through))

@@ -203,7 +203,7 @@ class GroupLog:
             memory_bytes=self.tail.size_bytes,
             memory_entries=self.tail.entries,
             segments=len(self.parts),
-            segment_bytes=sum(part.size_bytes for part in self.parts),
+            segment_bytes=sum(part.stored_bytes for part in self.parts),
             first_offset=self.last_offset + 1 if first_offset is None else first_offset,
             last_offset=self.last_offset,
         )

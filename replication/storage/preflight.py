@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from replication.runtime.environment import Disk
 from replication.storage import segments, snapshots, wal
 from replication.storage.damage import DirectoryIncomplete, StorageFailed, newer_format
-from replication.storage.file_frame import HEADER_BYTES
+from replication.storage.file_frame import HEADER_BYTES, KEPT_WAL_VERSION
 from replication.storage.incarnation import read_incarnation
 from replication.storage.manifest import Manifest, read_manifest
 from replication.storage.recovery import DAMAGED_SUFFIX, RELINK_SUFFIX, file_numbers
@@ -26,7 +26,7 @@ def check_directory(disk: Disk) -> Manifest | None:
         raise StorageFailed("`plait recover` was interrupted in this data directory; run it again to finish")
     _check_format(disk, wal.FOLDER, ".wal", FILE_MAGIC)
     _check_format(disk, snapshots.FOLDER, ".snap", snapshots.MAGIC)
-    _check_format(disk, segments.FOLDER, ".seg", segments.MAGIC)
+    _check_format(disk, segments.FOLDER, ".seg", segments.MAGIC, KEPT_WAL_VERSION)
     manifest = read_manifest(disk)
     newest = max(file_numbers(disk, wal.FOLDER, ".wal"), default=0)
     present = {
@@ -53,9 +53,9 @@ def check_directory(disk: Disk) -> Manifest | None:
     return manifest
 
 
-def _check_format(disk: Disk, folder: str, suffix: str, magic: bytes) -> None:
+def _check_format(disk: Disk, folder: str, suffix: str, magic: bytes, newest: int = FORMAT_VERSION) -> None:
     for name in disk.list(folder):
-        if name.endswith(suffix) and (version := _version(disk, f"{folder}/{name}", magic)) > FORMAT_VERSION:
+        if name.endswith(suffix) and (version := _version(disk, f"{folder}/{name}", magic)) > newest:
             raise newer_format(f"{folder}/{name}", version)
 
 

@@ -49,7 +49,7 @@ class _UnchangedDisk:
     def _ignore(self, *_: str, **__: str) -> None:
         pass
 
-    make_folder = rename = unlink = sync_folder = lock = unlock = _ignore
+    make_folder = link = rename = unlink = sync_folder = lock = unlock = _ignore
 
 
 class SalvagedStore:

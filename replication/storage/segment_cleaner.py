@@ -5,11 +5,14 @@ A rewritten part keeps its key; if both copies survive a crash, the higher file 
 
 `GroupLog.compact_entry`, if set, also removes dead records within entries. Each part stores how many records were
 live when it was written, and is rewritten only after most of those die. This bounds write amplification.
+
+A segment that was a WAL file holds groups that would otherwise have files of their own. If they do not die
+together, it is split into such files. Keeping a WAL file therefore only postpones a copy, or saves it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec import Struct
@@ -88,6 +91,7 @@ class SegmentCleaner:
         self._save_manifest = save_manifest
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
         self._needed_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
+        self._split_ns: dict[int, int] = {}  # by file that was a WAL file: when to split it
         self.compaction = CompactionStats()
         self._next_pass_ns = self._polled_ns = 0
 
@@ -126,6 +130,8 @@ class SegmentCleaner:
     async def _survey(self) -> dict[int, int]:
         """Mark unneeded segment files for deletion and return the estimated bytes still needed in each other."""
         live_bytes: dict[int, int] = {}
+        dense_bytes: dict[int, int] = {}  # size of the parts that are not worth rewriting
+        percent = self._settings.compact_below_percent
         time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
@@ -136,20 +142,37 @@ class SegmentCleaner:
             dead = [part for part in log.parts if is_dead(log, part)]
             if dead:
                 log.replace_parts(dead, ())
-            for number, size_bytes in await self._estimates(log):
-                live_bytes[number] = live_bytes.get(number, 0) + size_bytes
+            for part, size_bytes in await self._estimates(log):
+                live_bytes[part.number] = live_bytes.get(part.number, 0) + size_bytes
+                if part.wal_bytes and size_bytes * 100 >= part.stored_bytes * percent:
+                    dense_bytes[part.number] = dense_bytes.get(part.number, 0) + part.wal_bytes
             await time_slice.maybe_yield()
         for number in sorted(seen):
             if number in self._files.files and number not in live_bytes:
                 self._files.retire(number)
+        self._plan_splits(seen, dense_bytes)
         pause_ms = parts * SURVEY_PAUSE_US // 1_000 - self._settings.janitor_interval_ms
         self._next_pass_ns = self._environment.clock.monotonic_ns() + pause_ms * 1_000_000
         self.compaction.live_bytes = sum(live_bytes.values())
         self.compaction.segment_bytes = sum(file.size_bytes for file in self._files.files.values())
         return live_bytes
 
-    async def _estimates(self, log: GroupLog) -> list[tuple[int, int]]:
-        """Return (file number, estimated bytes still needed) for each segment section of a log."""
+    def _plan_splits(self, numbers: Iterable[int], dense_bytes: Mapping[int, int]) -> None:
+        """Schedule the split of each former WAL file whose dead or mostly dead parts hold much space."""
+        now_ns, settings = self._environment.clock.monotonic_ns(), self._settings
+        planned, self._split_ns = self._split_ns, {}
+        for number in numbers:
+            file = self._files.files.get(number)
+            if file is None or not file.was_wal:
+                continue
+            sparse_bytes = sum(part.wal_bytes for part in file.parts) - dense_bytes.get(number, 0)
+            if sparse_bytes >= settings.segment_own_bytes:
+                due_ns = planned.get(number, now_ns + settings.split_after_ms * 1_000_000)
+                self._split_ns[number] = due_ns if self._space.pressure == "none" else now_ns
+                self._files.changed |= due_ns > now_ns  # look again later
+
+    async def _estimates(self, log: GroupLog) -> list[tuple[Part, int]]:
+        """Return the estimated bytes still needed for each segment section of a log."""
         count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
         if log.live is None or len(log.live) < SURVEY_RANGES:
             return count()
@@ -159,13 +182,16 @@ class SegmentCleaner:
         """Choose the files to merge in the next compaction."""
         candidates: list[int] = []
         small: list[int] = []
-        budget_bytes = self._space_budget()
+        budget_bytes, now_ns = self._space_budget(), self._environment.clock.monotonic_ns()
         for number, file in self._files.files.items():
             if number not in live_bytes or number in self._damaged or number in self._files.fresh:
                 continue
             if self._needed_bytes.get(number, 0) > budget_bytes:
                 continue
-            if file.size_bytes < SMALL_FILE_BYTES:
+            if number in self._split_ns:
+                if self._split_ns[number] <= now_ns:
+                    candidates.append(number)
+            elif file.size_bytes < SMALL_FILE_BYTES:
                 small.append(number)
             elif live_bytes[number] * 100 < file.size_bytes * self._settings.compact_below_percent:
                 candidates.append(number)
@@ -191,35 +217,49 @@ class SegmentCleaner:
     # ---- rewriting
 
     async def _rewrite(self, numbers: Sequence[int]) -> None:
-        new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE)
-        replaced: dict[GroupLog, list[Part]] = {}
+        """Copy the needed entries of these files to one new file, but each large part of a WAL file to its own."""
+        shared: dict[GroupLog, list[Part]] = {}
+        outputs = [shared]
         time_slice, inputs = TimeSlice(self._environment.clock), set(numbers)
+        for log in self._logs():
+            for part in [part for part in log.parts if part.number in inputs]:
+                if part.wal_bytes >= self._settings.segment_own_bytes:
+                    outputs.append({log: [part]})
+                else:
+                    shared.setdefault(log, []).append(part)
+            await time_slice.maybe_yield()
+        for parts in outputs:
+            if not await self._write(parts, numbers):
+                return
+        for number in numbers:
+            self._files.retire(number)
+            self._needed_bytes.pop(number, None)
+        self.compaction.rewritten += len(numbers)
+        self._files.changed = True
+
+    async def _write(self, parts: Mapping[GroupLog, Sequence[Part]], numbers: Sequence[int]) -> bool:
+        """Move parts of the files `numbers` to a new file. Return False if one is corrupt or space runs out."""
+        new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE)
         try:
-            for log in self._logs():
-                for part in [part for part in log.parts if part.number in inputs]:
+            for log, of_log in parts.items():
+                for part in of_log:
                     await self._copy(log, part, new)
-                    replaced.setdefault(log, []).append(part)
-                await time_slice.maybe_yield()
             number = await new.commit([])
         except CorruptEntries:
             await new.abandon()
-            return
+            return False
         except OutOfSpace:
             self._needed_bytes.update(dict.fromkeys(numbers, new.size_bytes))
             await new.abandon()
-            return
+            return False
         except OSError:
             await new.abandon()
             raise
         if number is not None:
             self._files.add(number, new.salt, new.parts)
-        await self._replace(replaced, new.parts)
-        for number in numbers:
-            self._files.retire(number)
-            self._needed_bytes.pop(number, None)
-        self.compaction.rewritten += len(numbers)
+        await self._replace(parts, new.parts)
         self.compaction.written_bytes += new.size_bytes
-        self._files.changed = True
+        return True
 
     async def _copy(self, log: GroupLog, part: Part, new: NewSegment) -> None:
         """Copy a part's needed entries at the configured rate.
@@ -301,15 +341,15 @@ def is_dead(log: GroupLog, part: Part) -> bool:
 
 def _estimates(
     parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
-) -> list[tuple[int, int]]:
-    """Return (file number, estimated bytes still needed) for each segment section, given the needed offsets."""
-    found: list[tuple[int, int]] = []
+) -> list[tuple[Part, int]]:
+    """Return the estimated bytes still needed for each segment section, given the needed offsets."""
+    found: list[tuple[Part, int]] = []
     for part in parts:
-        size_bytes = part.size_bytes
+        size_bytes = part.stored_bytes
         if live is not None and part.last_visible_index <= snapshot_index and not damaged:
             remaining = min(count_within(live, part.first_offset, part.last_offset), part.record_count)
             size_bytes = size_bytes * remaining // max(part.record_count, 1)
-        found.append((part.number, size_bytes))
+        found.append((part, size_bytes))
     return found
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from plait.wire.errors import NotFound
 from replication.machine.interface import Entry
 from replication.runtime.environment import Environment, File
-from replication.storage.file_frame import UnreadableDirectory, read_directory, seed_of
+from replication.storage.file_frame import CONTENT_START, UnreadableDirectory, read_directory, seed_of
 from replication.storage.segment_reader import CorruptEntries, PartReader
 from replication.storage.segments import (
     FOLDER,
@@ -45,8 +45,12 @@ class SegmentFile:
         self.parts = parts
         self.pins = 0
         """Number of running or queued reads. A pinned file is not deleted."""
-        self.size_bytes = sum(part.size_bytes for part in parts)
-        """Total size of the file's entries."""
+        self.size_bytes = parts[-1].end - CONTENT_START
+        """Total size of the file's entries and WAL blocks."""
+
+    @property
+    def was_wal(self) -> bool:
+        return self.parts[0].position > CONTENT_START
 
 
 class SegmentFiles:

@@ -7,8 +7,8 @@ from bisect import bisect_left
 from replication.machine.interface import Entry
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import File
-from replication.storage.segments import Part, SparseIndex
-from replication.storage.wal_format import RECORD_BYTES, SECTOR_BYTES, EntryRow, decode_entry
+from replication.storage.segments import UINT64, Part, SparseIndex
+from replication.storage.wal_format import POINTER, RECORD_BYTES, SECTOR_BYTES, EntryRow, decode_entry
 
 READ_BYTES_MIN = 64 * 1024
 READ_BYTES_MAX = 1 << 20
@@ -62,19 +62,22 @@ class PartReader:
         try:
             while position < end and max_bytes > 0:
                 row = self._row(position, previous_index)
-                kind, record_count, _, index, term, base_offset, length, payload_crc = row
+                record_type, kind, record_count, _, index, term, base_offset, length, payload_crc = row
+                body_bytes = UINT64.size if record_type == POINTER else length
                 if index >= first_index and (
                     offset is None or (record_count and base_offset + record_count > offset)
                 ):
                     if entries and offset is not None and length > max_bytes:
                         break
-                    payload = self._bytes(position + RECORD_BYTES, length, index - 1)
+                    payload = self._bytes(position + RECORD_BYTES, body_bytes, index - 1)
+                    if record_type == POINTER:
+                        payload = self._wal_payload(UINT64.unpack(payload)[0], length, index)
                     if crc32c(payload) != payload_crc:
                         raise CorruptEntries(position, f"the payload of entry {index} is corrupt", index, index)
                     entries.append(Entry(index, term, kind, base_offset, record_count, payload))
                     max_bytes -= length
                     self._read_ahead_bytes = min(self._read_ahead_bytes, max(max_bytes, READ_BYTES_MIN))
-                position += RECORD_BYTES + length
+                position += RECORD_BYTES + body_bytes
                 previous_index = index
         except CorruptEntries:
             if not entries:
@@ -83,9 +86,17 @@ class PartReader:
 
     def _row(self, position: int, previous_index: int) -> EntryRow:
         row = decode_entry(self._bytes(position, RECORD_BYTES, previous_index), 0, self._seed)
-        if row is None or row[2] != self._part.group or row[3] <= previous_index:
+        if row is None or row[3] != self._part.group or row[4] <= previous_index:
             raise self._corruption(position, "an entry is damaged", previous_index)
         return row
+
+    def _wal_payload(self, position: int, size_bytes: int, index: int) -> memoryview:
+        """Read a payload from the file's WAL blocks, which lie before all parts."""
+        position = min(position, self._part.position)  # only the payload's checksum verifies it
+        try:
+            return memoryview(self._file.pread(size_bytes, position))
+        except OSError as error:
+            raise CorruptEntries(position, f"the disk refuses to read ({error})", index, index)
 
     def _bytes(self, position: int, size_bytes: int, previous_index: int) -> memoryview:
         """Return bytes of the file through the read-ahead buffer."""

@@ -8,6 +8,7 @@ from functools import partial
 from replication.machine.interface import Entry
 from replication.runtime.environment import Environment, File
 from replication.storage import segments
+from replication.storage.kept_wal import KeptWal
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import Part, SegmentWriter
 from replication.storage.settings import StorageSettings
@@ -33,6 +34,17 @@ class NewSegment:
     @property
     def size_bytes(self) -> int:
         return self._writer.size_bytes if self._writer is not None else 0
+
+    def keep(self, kept: KeptWal) -> bool:
+        """Build this segment on a WAL file (blocking). Return False if the disk cannot link it. Raises OSError."""
+        disk = self._environment.disk
+        try:
+            disk.link(kept.name, self._name)
+        except OSError:
+            return False
+        self._file = disk.open(self._name)
+        self._writer = SegmentWriter(self._file, self.number, self.salt, self._settings.segment_index_bytes, kept)
+        return True
 
     def add(
         self, group: int, origin: int, entries: Sequence[Entry], sequence: int = 0, dead_records: int = 0

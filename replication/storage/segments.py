@@ -3,7 +3,8 @@
     header │ part: entry entry entry ... │ part ... │ index points of all parts │ directory, twice │ header
 
 Each entry is a checksummed header and a payload. A *part* is a sequence of entries from one group. The directory
-holds all part metadata, so startup does not have to read entries.
+holds all part metadata, so startup does not have to read entries. A segment that was a WAL file (`kept_wal.py`)
+also has entries that hold the position of their payload, and its directory ends with each part's `wal_bytes`.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from replication.machine.interface import Entry, Range
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer, File
 from replication.storage.file_frame import CONTENT_START, seed_of, write_directory
+from replication.storage.kept_wal import KeptWal
 from replication.storage.ranges import without
-from replication.storage.wal_format import RECORD_BYTES, encode_entry
+from replication.storage.wal_format import ENTRY, POINTER, RECORD_BYTES, encode_entry
 
 FOLDER = "segments"
 MAGIC = b"PLAITSEG"
@@ -36,6 +38,7 @@ _PART = Struct("<QQQQqqIIQQQQIII")
 _TERM = Struct("<QQ")
 _POINT = Struct("<QqQ")
 POINT_BYTES = _POINT.size
+UINT64 = Struct("<Q")
 
 
 class SparseIndex:
@@ -87,7 +90,7 @@ class Part(msgspec.Struct):
     """Number of messages that were still needed when the part was written."""
     position: int = 0
     size_bytes: int = 0
-    """Total size of entry headers and payloads."""
+    """Total size of entry headers and the payloads that follow them."""
     index_position: int = 0
     index_points: int = 0
     index_crc: int = 0
@@ -97,6 +100,12 @@ class Part(msgspec.Struct):
     """Number of the segment file."""
     visible: list[Range] = field(default_factory=list)
     """The index ranges that still belong to the log. Other entries were truncated or replaced."""
+    wal_bytes: int = 0
+    """Total size of the payloads that stayed in the file's WAL blocks."""
+
+    @property
+    def stored_bytes(self) -> int:
+        return self.size_bytes + self.wal_bytes
 
     @property
     def key(self) -> tuple[int, int, int]:
@@ -129,14 +138,14 @@ class Part(msgspec.Struct):
 class SegmentWriter:
     """Writes a segment file part by part. All calls block and may raise OSError."""
 
-    def __init__(self, file: File, number: int, salt: int, index_bytes: int) -> None:
+    def __init__(self, file: File, number: int, salt: int, index_bytes: int, kept: KeptWal | None = None) -> None:
         self._file = file
+        self._kept = kept
         self._number = number
         self._salt = salt
         self._seed = seed_of(salt, number)
         self._index_bytes = index_bytes
-        self._position = CONTENT_START
-        self._written = CONTENT_START
+        self._position = self._written = CONTENT_START if kept is None else kept.end
         self._buffers: list[Buffer] = []
         self._parts: list[Part] = []
         self._points: list[SparseIndex] = []
@@ -153,6 +162,7 @@ class SegmentWriter:
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
         """Append entries in order. `dead_records` counts their unneeded messages, never all those of one entry."""
         part, points, seed = self._parts[-1], self._points[-1], self._seed
+        positions = {} if self._kept is None else self._kept.positions
         for entry in entries:
             if (
                 not points
@@ -172,9 +182,13 @@ class SegmentWriter:
                 part.record_count += entry.record_count
             if not part.terms or part.terms[-1][1] != entry.term:
                 part.terms.append((entry.index, entry.term))
-            self._buffers.append(encode_entry(part.group, entry, seed))
-            self._buffers.append(entry.payload)
-            self._position += RECORD_BYTES + len(entry.payload)
+            record_type, body, crc = ENTRY, entry.payload, crc32c(entry.payload)
+            if positions and (position := positions.get((part.group, entry.index, len(body), crc))):
+                part.wal_bytes += len(body)
+                record_type, body = POINTER, UINT64.pack(position)
+            self._buffers.append(encode_entry(record_type, part.group, entry, crc, seed))
+            self._buffers.append(body)
+            self._position += RECORD_BYTES + len(body)
             if self._position - self._written >= WRITE_BYTES:
                 self._flush()
         if entries:
@@ -199,8 +213,13 @@ class SegmentWriter:
             part.origin = part.origin if origin is None else origin
         self._flush()
         self._write_points()
-        directory = b"".join(map(encode_part, self._parts))
-        write_directory(self._file, MAGIC, self._number, self._salt, self._written, len(self._parts), directory)
+        parts, was_wal = self._parts, self._kept is not None
+        directory = b"".join(map(encode_part, parts))
+        if was_wal:
+            directory += b"".join(UINT64.pack(part.wal_bytes) for part in parts)
+        write_directory(
+            self._file, MAGIC, self._number, self._salt, self._written, len(parts), directory, was_wal=was_wal
+        )
         self._file.sync()
         return self._parts
 
@@ -269,6 +288,8 @@ def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
         part.terms = [(int(index), int(term)) for index, term in terms]
         part.number, part.visible = number, [(part.first_index, part.last_index)]
         parts.append(part)
+    for part, (wal_bytes,) in zip(parts, UINT64.iter_unpack(directory[at:]), strict=False):
+        part.wal_bytes = wal_bytes
     return parts
 
 

@@ -50,6 +50,7 @@ CREATE = 4
 DELETE = 5
 DAMAGE = 6
 TOUCH = 7  # no-op that includes the group in this file's flush
+POINTER = 8  # in a segment file, an entry whose header is followed by the position of its payload
 
 Echo = tuple[tuple[int, ...] | None, ...]
 """Group ids of each previous block, newest first. None stands for a block whose groups are unknown."""
@@ -189,11 +190,10 @@ def encode_entries(group: int, entries: Iterable[Entry], table: list[bytes], pay
     return size_bytes
 
 
-def encode_entry(group: int, entry: Entry, seed: int) -> bytes:
-    """Encode the header that precedes an entry's payload in a segment file."""
-    payload = entry.payload
+def encode_entry(record_type: int, group: int, entry: Entry, payload_crc: int, seed: int) -> bytes:
+    """Encode the header of an ENTRY or POINTER in a segment file."""
     row = _RECORD.pack(
-        ENTRY,
+        record_type,
         entry.kind,
         0,
         entry.record_count,
@@ -201,14 +201,14 @@ def encode_entry(group: int, entry: Entry, seed: int) -> bytes:
         entry.index,
         entry.term,
         entry.base_offset,
-        len(payload),
-        crc32c(payload),
+        len(entry.payload),
+        payload_crc,
     )
     return row + _CRC.pack(crc32c(row, seed))
 
 
-EntryRow = tuple[int, int, int, int, int, int, int, int]
-"""(kind, record count, group, index, term, base offset, payload length, payload checksum)."""
+EntryRow = tuple[int, int, int, int, int, int, int, int, int]
+"""(type, kind, record count, group, index, term, base offset, payload length, payload checksum)."""
 
 
 def decode_entry(data: memoryview, at: int, seed: int) -> EntryRow | None:
@@ -218,9 +218,9 @@ def decode_entry(data: memoryview, at: int, seed: int) -> EntryRow | None:
     record_type, kind, _, record_count, group, index, term, base_offset, length, payload_crc, crc = (
         _RECORD_WITH_CRC.unpack_from(data, at)
     )
-    if crc32c(data[at : at + _RECORD.size], seed) != crc or record_type != ENTRY:
+    if crc32c(data[at : at + _RECORD.size], seed) != crc or record_type not in (ENTRY, POINTER):
         return None
-    return kind, record_count, group, index, term, base_offset, length, payload_crc
+    return record_type, kind, record_count, group, index, term, base_offset, length, payload_crc
 
 
 def encode_control_record(record_type: int, group: int, index: int = 0, term: int = 0, segment: int = 0) -> bytes:
@@ -264,12 +264,13 @@ def encode_block(
     return [front, *payloads, _ZEROS[:padding]] if padding else [front, *payloads]
 
 
-def decode_block_header(data: Buffer, position: int, seed: int) -> BlockHeader | None:
-    """Decode the block header at `position`, or return None if there is no valid one."""
-    end = position + _BLOCK_HEADER.size
-    if data[position : position + 4] != BLOCK_MAGIC or len(data) < end + _CRC.size:
+def decode_block_header(data: Buffer, position: int, seed: int, data_position: int = 0) -> BlockHeader | None:
+    """Decode the block header at `position`, or return None. `data` was read from `data_position`."""
+    start = position - data_position
+    end = start + _BLOCK_HEADER.size
+    if data[start : start + 4] != BLOCK_MAGIC or len(data) < end + _CRC.size:
         return None
-    view = memoryview(data)[position:end]
+    view = memoryview(data)[start:end]
     if crc32c(view, seed) != _CRC.unpack_from(data, end)[0]:
         return None
     _, version, flags, seq, durable, stored_position, records, echo, size_bytes, table_crc = _BLOCK_HEADER.unpack(
@@ -280,9 +281,9 @@ def decode_block_header(data: Buffer, position: int, seed: int) -> BlockHeader |
     return BlockHeader(flags, seq, durable, stored_position, records, echo, size_bytes, table_crc)
 
 
-def table_of(data: memoryview, header: BlockHeader, seed: int) -> memoryview | None:
+def table_of(data: memoryview, header: BlockHeader, seed: int, data_position: int = 0) -> memoryview | None:
     """Return a block's record headers and list of earlier blocks' groups, or None if their checksum fails."""
-    start = header.position + BLOCK_HEADER_BYTES
+    start = header.position - data_position + BLOCK_HEADER_BYTES
     table = data[start : start + header.table_bytes]
     if len(table) != header.table_bytes or crc32c(table, seed) != header.table_crc:
         return None

@@ -159,6 +159,15 @@ class SimDisk:
                 self._change(NameChange(self._next(), _folder_of(path), path, None, makes_folder=True))
         self._end(fault)
 
+    def link(self, source: str, target: str) -> None:
+        """See environment.Disk."""
+        fault = self.begin(OperationKind.CREATE, target)
+        if target in self._seen.files:
+            raise FileExistsError(errno.EEXIST, "exists", target)
+        self._need_folder(target)
+        self._change(NameChange(self._next(), _folder_of(target), target, self._find(source)))
+        self._end(fault)
+
     def rename(self, source: str, target: str) -> None:
         """See environment.Disk."""
         fault = self.begin(OperationKind.RENAME, target)
@@ -426,7 +435,9 @@ class SimDisk:
             raise FileNotFoundError(errno.ENOENT, "no such folder", _folder_of(name))
 
     def _room(self) -> int:
-        return self.capacity_bytes - sum(inode.seen.size for inode in self._seen.files.values())
+        return self.capacity_bytes - sum(
+            {each.number: each.seen.size for each in self._seen.files.values()}.values()
+        )
 
 
 def _folder_of(name: str) -> str:

@@ -33,6 +33,7 @@ class Shape:
     wal_file_bytes: int
     segment_own_bytes: int
     sector_bytes: int
+    keeps_wal_files: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,7 @@ def random_history(seed: int, steps: int) -> History:
         wal_file_bytes=random.choice((32_768, 65_536, 131_072)),
         segment_own_bytes=random.choice((4_096, 16_384, 1 << 20)),
         sector_bytes=random.choice((512, 4_096)),
+        keeps_wal_files=seed % 2 == 0,
     )
     actions = list(_WEIGHTS)
     weights = [random.uniform(*_WEIGHTS[action]) for action in actions]

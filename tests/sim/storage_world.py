@@ -55,6 +55,9 @@ def settings_of(shape: Shape) -> StorageSettings:
     return StorageSettings(
         wal_file_bytes=shape.wal_file_bytes,
         segment_own_bytes=shape.segment_own_bytes,
+        keep_wal_entry_bytes=500,
+        keep_wal_percent=10,
+        split_after_ms=300,
         segment_index_bytes=2_048,
         wal_write_bytes=16_384,
         ballast_bytes=8_192,
@@ -117,6 +120,8 @@ async def opened(disk: SimDisk, shape: Shape, seed: int) -> AsyncIterator[Store]
         async with trio.open_nursery() as nursery:
             environment = sim_environment(nursery, seed, disk).environment
             store = await Store.open(environment, settings_of(shape))
+            if shape.keeps_wal_files:
+                store.keep_wal_files()
             environment.tasks.spawn("store", store.run)
             yield store
             disk.dead = ended = True

@@ -56,6 +56,7 @@ def rot(path: Path, *positions: int) -> None:
 async def test_corrupt_entries_are_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         rotten_id = await fill(cluster)
+        assert any(part.wal_bytes for part in log_of(cluster, rotten_id).parts)
         await cluster.kill(rotten_id)
         for path in sorted((cluster.folder / f"node-{rotten_id}").rglob("*.seg")):
             rot(path, *range(path.stat().st_size // 2, path.stat().st_size - 2 * RECORD_BYTES, RECORD_BYTES))

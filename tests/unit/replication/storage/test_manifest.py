@@ -35,10 +35,10 @@ def newest(disk: SimDisk, suffix: str) -> str:
 @pytest.mark.parametrize("module", ["wal_format", "file_frame", "manifest"])
 async def test_newer_format_is_refused_untouched(module: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(f"replication.storage.{module}.FORMAT_VERSION", 2)
+        patch.setattr(f"replication.storage.{module}.FORMAT_VERSION", 3)
         disk = await flushed()
     before = contents(disk)
-    assert "storage format 2" in await refusal(disk)
+    assert "storage format 3" in await refusal(disk)
     assert contents(disk) == before
 
 

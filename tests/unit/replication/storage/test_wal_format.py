@@ -11,6 +11,7 @@ from replication.storage.wal_format import (
     BLOCK_HEADER_BYTES,
     ECHO_DELETED,
     ECHO_GROUPS_MAX,
+    ENTRY,
     FIRST_BLOCK,
     HARD_STATE,
     RECORD_BYTES,
@@ -128,10 +129,10 @@ def test_notes_carry_group_index_and_term() -> None:
 @given(ENTRIES)
 def test_segment_entry_is_invalid_with_another_seed(entries: list[Entry]) -> None:
     for entry in entries:
-        record = memoryview(encode_entry(9, entry, seed=5))
+        record = memoryview(encode_entry(ENTRY, 9, entry, payload_crc=7, seed=5))
         row = decode_entry(record, 0, seed=5)
-        assert row is not None
-        assert row[:7] == (
+        assert row == (
+            ENTRY,
             entry.kind,
             entry.record_count,
             9,
@@ -139,6 +140,7 @@ def test_segment_entry_is_invalid_with_another_seed(entries: list[Entry]) -> Non
             entry.term,
             entry.base_offset,
             len(entry.payload),
+            7,
         )
         assert decode_entry(record, 0, seed=6) is None
         assert decode_entry(record[:-1], 0, seed=5) is None
