@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import select
 import statistics
 import subprocess
@@ -28,6 +29,7 @@ class Load:
 
     def round(self, duration_s: float) -> Result:
         brokers = self._cluster.processes
+        os.sync()  # the other broker's unsynced data would be written during this round
         before_s = brokers.cpu_s()
         print(duration_s, file=self._process.stdin, flush=True)
         reply = self._reply(duration_s + TIMEOUT_S)
