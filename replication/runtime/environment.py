@@ -55,6 +55,9 @@ class File(Protocol):
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
         """Write all parts consecutively. After an OSError, an unknown prefix has been written."""
 
+    def bypass_cache(self) -> None:
+        """Hint that all later writes cover whole 4 KiB sectors, and need not stay in the page cache."""
+
     def sync(self) -> None:
         """Call fdatasync. After an OSError, treat the written data as lost and do not retry."""
 

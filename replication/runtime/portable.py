@@ -70,6 +70,16 @@ def pwritev(descriptor: int, parts: Sequence[Buffer], position: int) -> int:
     return os.pwrite(descriptor, b"".join(parts), position)
 
 
+def set_direct(descriptor: int, *, direct: bool) -> bool:
+    """Turn direct I/O on or off, and return whether it is on. Some systems and file systems lack it."""
+    flag = getattr(os, "O_DIRECT", 0) if direct else 0
+    try:
+        fcntl.fcntl(descriptor, fcntl.F_SETFL, flag)
+    except OSError:
+        return False
+    return bool(flag)
+
+
 def keepalive_options(idle_s: int, interval_s: int, probes: int) -> list[tuple[int, int]]:
     """Return the (option, value) pairs that tune TCP keepalive, for the options that this system has."""
     idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"

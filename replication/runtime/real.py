@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
+import mmap
 import os
 import random
 import secrets
@@ -29,6 +31,8 @@ KEEPALIVE_PROBES_MAX = 3
 """Unanswered keepalive probes after which the kernel closes the connection."""
 PWRITEV_PARTS_MAX = 512
 """Maximum buffers per pwritev call (Linux's IOV_MAX is 1,024)."""
+DIRECT_BUFFER_BYTES = 16 << 20
+"""Initial size of the page-aligned buffer that direct writes need. Only its used pages take memory."""
 
 
 CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -47,10 +51,11 @@ class RealClock(Clock):
 
 
 class RealFile:
-    __slots__ = ("_descriptor",)
+    __slots__ = ("_descriptor", "_direct_buffer")
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        self._direct_buffer: mmap.mmap | None = None
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         first = os.pread(self._descriptor, size_bytes, position)
@@ -65,9 +70,33 @@ class RealFile:
             read_bytes += len(part)
         return b"".join(parts)
 
+    def bypass_cache(self) -> None:
+        if portable.set_direct(self._descriptor, direct=True):
+            self._direct_buffer = mmap.mmap(-1, DIRECT_BUFFER_BYTES)
+
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
+        if self._direct_buffer is not None and self._write_direct(self._direct_buffer, parts, position):
+            return
         for start in range(0, len(parts), PWRITEV_PARTS_MAX):
             position = self._pwrite_some(parts[start : start + PWRITEV_PARTS_MAX], position)
+
+    def _write_direct(self, buffer: mmap.mmap, parts: Sequence[Buffer], position: int) -> bool:
+        """Write past the page cache. If the disk takes only a part, use the cache again and return False."""
+        total = sum(map(len, parts))
+        if total > len(buffer):
+            buffer = mmap.mmap(-1, total)
+        buffer.seek(0)
+        for part in parts:
+            buffer.write(part)
+        try:
+            if os.pwrite(self._descriptor, memoryview(buffer)[:total], position) == total:
+                return True
+        except OSError as error:
+            if error.errno != errno.EINVAL:  # the disk needs a larger alignment
+                raise
+        portable.set_direct(self._descriptor, direct=False)
+        self._direct_buffer = None
+        return False
 
     def _pwrite_some(self, parts: Sequence[Buffer], position: int) -> int:
         total = sum(len(part) for part in parts)
@@ -90,6 +119,7 @@ class RealFile:
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
+        self._direct_buffer = None
         os.close(self._descriptor)
 
 

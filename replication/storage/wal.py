@@ -532,6 +532,7 @@ class Wal:
         """Write and sync a new file's header and first block, then rename the file durably (blocking)."""
         disk = self._environment.disk
         file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes)
+        file.bypass_cache()  # filling the page cache costs several times the CPU of a large write
         # separate writes, so that one misdirected write cannot lose both copies
         for position in FILE_HEADER_POSITIONS:
             file.pwrite([encode_file_header(header)], position)

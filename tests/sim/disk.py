@@ -50,6 +50,9 @@ class SimFile:
         self._check_open()
         self._disk.write(self._name, self._inode, b"".join(parts), position)
 
+    def bypass_cache(self) -> None:
+        """See environment.File. Writes stay as volatile as before."""
+
     def sync(self) -> None:
         """See environment.File. After a failure the next sync succeeds, without what this one dropped."""
         self._check_open()

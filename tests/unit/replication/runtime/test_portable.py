@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from replication.runtime import portable
+from replication.runtime import portable, real
 from replication.runtime.real import RealDisk
 
 
@@ -46,3 +46,27 @@ def test_full_disk_leaves_no_partly_allocated_file(tmp_path, monkeypatch):
     with pytest.raises(OSError, match="No space"):
         RealDisk(str(tmp_path)).create("file", 4096)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("disk", ["direct", "no direct I/O", "larger sectors", "short write"])
+def test_writes_that_bypass_the_cache_are_complete(disk, tmp_path, monkeypatch):
+    def pwrite(descriptor, data, position, write=os.pwrite):
+        monkeypatch.undo()
+        if disk == "larger sectors":
+            raise OSError(errno.EINVAL, "invalid argument")
+        return write(descriptor, data[:4096], position)
+
+    monkeypatch.setattr(real, "DIRECT_BUFFER_BYTES", 8192)
+    if disk == "no direct I/O":
+        monkeypatch.delattr(os, "O_DIRECT", raising=False)
+    elif disk != "direct":
+        monkeypatch.setattr(os, "pwrite", pwrite)
+    file = RealDisk(str(tmp_path)).create("file", 4096)
+    file.bypass_cache()
+    expected = b""
+    for sectors in (2, 1, 5, 1):
+        data = os.urandom(sectors * 4096)
+        file.pwrite([data[:100], memoryview(data)[100:]], len(expected))
+        expected += data
+    file.close()
+    assert (tmp_path / "file").read_bytes() == expected
