@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.model.features import LEVEL_6, LEVEL_7
 from plait.wire.errors import StorageDamaged
 from replication.storage import snapshots
 from replication.storage.log import GroupLog
@@ -53,10 +54,17 @@ def rot(path: Path, *positions: int) -> None:
     path.write_bytes(data)
 
 
+@pytest.mark.parametrize("level", [LEVEL_6, LEVEL_7])
+async def test_wal_files_become_segments_only_once_rollback_is_ruled_out(level, tmp_path, monkeypatch):
+    monkeypatch.setattr("node.node.FEATURES", level)
+    async with running_cluster(tmp_path, SMALL) as cluster:
+        log = log_of(cluster, await fill(cluster))
+        assert any(part.wal_bytes for part in log.parts) == (level == LEVEL_7)
+
+
 async def test_corrupt_entries_are_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         rotten_id = await fill(cluster)
-        assert any(part.wal_bytes for part in log_of(cluster, rotten_id).parts)
         await cluster.kill(rotten_id)
         for path in sorted((cluster.folder / f"node-{rotten_id}").rglob("*.seg")):
             rot(path, *range(path.stat().st_size // 2, path.stat().st_size - 2 * RECORD_BYTES, RECORD_BYTES))
