@@ -15,7 +15,8 @@ def report(profile):
     profile.disable()
     calls = Counter()
     for entry in profile.getstats():
-        calls[f"{entry.code.co_filename}:{entry.code.co_qualname}"] += entry.callcount
+        if not isinstance(entry.code, str):  # from Python 3.12, `builtins=False` does not exclude them all
+            calls[f"{entry.code.co_filename}:{entry.code.co_qualname}"] += entry.callcount
     print(json.dumps(calls), flush=True)
     profile.clear()
     profile.enable()

@@ -10,6 +10,8 @@ WARM_UP_ROUNDS = 2
 ROUNDS = 6
 OWN_FILES = ("<string>", *(f"{ROOT}/{name}/" for name in ("plait", "gateways", "node", "cluster", "replication")))
 """The constructors of dataclasses are in `<string>`."""
+PER_RECORD = ":read_varint"
+"""Without the compiled codecs, a thread checks large batches. Its calls are counted only from Python 3.12."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +40,8 @@ class Cost:
     @property
     def calls(self):
         """Plait's own. Trio's depend on how often a node falls idle."""
-        return sum(count for name, count in self.by_function.items() if name.startswith(OWN_FILES))
+        own = (name for name in self.by_function if name.startswith(OWN_FILES) and not name.endswith(PER_RECORD))
+        return sum(self.by_function[name] for name in own)
 
     @property
     def tasks(self):
