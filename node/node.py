@@ -395,6 +395,7 @@ class Node:
         bootstrap = Bootstrap(identity.cluster_id, 0, founders, COORDINATORS) if founders else None
         metadata = self.metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
         self.health.metadata = metadata
+        self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
         self.groups = GroupRegistry(
             environment,
             self.host,
@@ -654,8 +655,6 @@ class Node:
         if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
-        if self.metadata.catalogue.features_used >= LEVEL_7:
-            self.store.keep_wal_files()
 
     def _rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""

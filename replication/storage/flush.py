@@ -110,7 +110,7 @@ class Flusher:
         self.damaged: dict[int, None] = {}
         """Damaged WAL files, which are renamed after the flush instead of deleted."""
         self.schedule = SnapshotSchedule(environment.clock, settings)
-        self.may_keep_wal_files = False
+        self.may_keep_wal_files: Callable[[], bool] = lambda: False
         self.flushes = 0
         self.out_of_space = False
 
@@ -259,7 +259,7 @@ class Flusher:
     async def _keep_wal_file(self, captured: list[GroupCapture], through: int, written: list[int]) -> set[int]:
         """Make WAL file `through` a segment if large, needed payloads fill it. Return the groups stored in it."""
         settings, offload = self._settings, partial(self._environment.tasks.offload, THREAD_QUEUE)
-        if not self.may_keep_wal_files or through in self.damaged:
+        if not self.may_keep_wal_files() or through in self.damaged:
             return set()
         sizes = {
             (item.log.group, entry.index): len(entry.payload)

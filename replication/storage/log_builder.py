@@ -11,7 +11,7 @@ from replication.storage.snapshots import SnapshotFiles, SnapshotRow
 from replication.storage.snapshots import file_name as snapshot_name
 from replication.storage.wal_format import DAMAGE, HARD_STATE, TRUNCATE, ControlRecord, HardState
 
-FOUND_BEFORE = "found by a former process"
+FOUND_BEFORE = "damage that was recorded before the last restart"
 THE_SNAPSHOT = "the snapshot"
 
 

@@ -70,10 +70,12 @@ class PartReader:
                     if entries and offset is not None and length > max_bytes:
                         break
                     payload = self._bytes(position + RECORD_BYTES, body_bytes, index - 1)
-                    if record_type == POINTER:
-                        payload = self._wal_payload(UINT64.unpack(payload)[0], length, index)
+                    at = position
+                    if record_type == POINTER:  # only the payload's checksum verifies its position
+                        at = min(UINT64.unpack(payload)[0], self._part.position)
+                        payload = self._wal_payload(at, length, index)
                     if crc32c(payload) != payload_crc:
-                        raise CorruptEntries(position, f"the payload of entry {index} is corrupt", index, index)
+                        raise CorruptEntries(at, f"the payload of entry {index} is corrupt", index, index)
                     entries.append(Entry(index, term, kind, base_offset, record_count, payload))
                     max_bytes -= length
                     self._read_ahead_bytes = min(self._read_ahead_bytes, max(max_bytes, READ_BYTES_MIN))
@@ -92,7 +94,6 @@ class PartReader:
 
     def _wal_payload(self, position: int, size_bytes: int, index: int) -> memoryview:
         """Read a payload from the file's WAL blocks, which lie before all parts."""
-        position = min(position, self._part.position)  # only the payload's checksum verifies it
         try:
             return memoryview(self._file.pread(size_bytes, position))
         except OSError as error:

@@ -120,8 +120,7 @@ async def opened(disk: SimDisk, shape: Shape, seed: int) -> AsyncIterator[Store]
         async with trio.open_nursery() as nursery:
             environment = sim_environment(nursery, seed, disk).environment
             store = await Store.open(environment, settings_of(shape))
-            if shape.keeps_wal_files:
-                store.keep_wal_files()
+            store.keep_wal_files(lambda: shape.keeps_wal_files)
             environment.tasks.spawn("store", store.run)
             yield store
             disk.dead = ended = True

@@ -7,12 +7,13 @@ from pathlib import Path
 import pytest
 
 from cluster.model.features import LEVEL_6, LEVEL_7
+from node.node import NodeSettings
 from plait.wire.errors import StorageDamaged
 from replication.storage import snapshots
 from replication.storage.log import GroupLog
 from replication.storage.store import StorageSettings
 from tests.integration.clusters import NODES, Cluster, retrying, running_cluster, until
-from tests.integration.nodes import batch_of, consume
+from tests.integration.nodes import batch_of, consume, running_node
 from tests.integration.single_node.node_helpers import read_all
 
 SMALL = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
@@ -60,6 +61,17 @@ async def test_wal_files_become_segments_only_once_rollback_is_ruled_out(level, 
     async with running_cluster(tmp_path, SMALL) as cluster:
         log = log_of(cluster, await fill(cluster))
         assert any(part.wal_bytes for part in log.parts) == (level == LEVEL_7)
+
+
+async def test_wal_files_become_segments_after_a_restart(tmp_path):
+    settings = NodeSettings(storage=SMALL)
+    async with running_node(tmp_path, settings) as node:
+        await node.broker.admin.create("topic", "events", {}).wait()
+    async with running_node(tmp_path, settings) as node:
+        for number in range(RECORDS):
+            await node.broker.publisher.publish("events", 0, batch_of(value_of(number)), "c").wait()
+        await node.store.flush()
+        assert any(part.wal_bytes for group in node.store.groups() for part in node.store.log(group).parts)
 
 
 async def test_corrupt_entries_are_repaired_from_replicas(tmp_path: Path) -> None:

@@ -34,7 +34,7 @@ GROUPS = (1, 2, 3)
 @asynccontextmanager
 async def keeping(disk, settings=SETTINGS):
     async with opened(disk, settings) as store:
-        store.keep_wal_files()
+        store.keep_wal_files(lambda: True)
         yield store
 
 
@@ -132,6 +132,7 @@ async def test_damage_affects_one_entry(damage, autojump_clock):
     async with opened(disk, SETTINGS) as store:
         with pytest.raises(StorageDamaged):
             await store.log(2).read_from_offset(20, 1)
+        assert damage == "position" or store.log(2).damage.position == position
         assert plain(await store.log(2).read_from_offset(40, 1)) == plain([entry_of(2, 4)])
         await assert_whole(store, (1, 3))
 
