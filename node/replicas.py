@@ -64,6 +64,8 @@ class _LocalTopic(Struct):
     partitions: dict[int, Partition]
     """The local partitions, by partition number."""
     ready: trio.Event
+    opened: int = 0
+    """The topic's partition count when its replicas were last opened."""
 
 
 class Replicas:
@@ -268,14 +270,15 @@ class Replicas:
             post(self, group_id, publish, publish.promise)
 
     async def wait_opened(self, topic: Topic) -> Mapping[int, Partition]:
-        """Wait until a new topic's local partitions have a leader or have failed, and return them.
+        """Wait until a new or resized topic's local partitions have a leader or have failed, and return them.
 
         Raises NotFound if the topic is deleted meanwhile, and Unavailable after LEADER_WAIT_MS.
         """
-        while (local := self._topics.get(topic.topic_id)) is None or not local.ready.is_set():
+        count = len(topic.groups)
+        while not (local := self._topics.get(topic.topic_id)) or local.opened < count or not local.ready.is_set():
             if self._catalogue.topic_is_deleted(topic.topic_id):
                 raise _deleted_error(topic)
-            await (local.ready.wait() if local is not None else self._changed.wait())
+            await (self._changed if local is None or local.opened < count else local.ready).wait()
         with trio.move_on_after(LEADER_WAIT_MS / 1_000) as limit:
             for partition in list(local.partitions.values()):
                 await partition.group.wait_for_leader()
@@ -306,6 +309,7 @@ class Replicas:
             await self._reconcile_partition(local, number, group_id)
             if number % OPEN_SLICE == OPEN_SLICE - 1:
                 await trio.lowlevel.checkpoint()
+        local.opened = len(topic.groups)
         self.apply_settings(topic.topic_id)
         if not local.ready.is_set():
             if self._context.alone():  # election is immediate, so let requests wait instead of failing

@@ -11,7 +11,9 @@ import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
 
 import plait
+from node.replicas import OPEN_SLICE
 from plait.pytest_plugin import PlaitBroker
+from tests.integration.nodes import running_node
 
 SUBSCRIPTIONS: dict[str, dict[str, Any]] = {"stream": {}, "group": {"group": True}, "shared": {"shared": True}}
 
@@ -133,3 +135,11 @@ async def test_existing_publishers_can_name_an_added_partition(plait_broker):
             await admin.resize("events", partitions=3)
             await producer.send(b"one", partition=2)
         assert (await topic.publish(b"two", partition=2)).offset == 1
+
+
+async def test_resize_returns_once_the_new_partitions_have_leaders(tmp_path):
+    async with running_node(tmp_path) as node:
+        await node.broker.admin.create("topic", "events", {}).wait()
+        await node.broker.admin.resize("events", 4 * OPEN_SLICE, 0).wait()
+        groups = node.metadata.catalogue.topic("events").groups
+        assert [node._announcements.leader(group).node_id for group in groups] == [1] * 4 * OPEN_SLICE
