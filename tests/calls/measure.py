@@ -1,5 +1,6 @@
 """Declares a request path, and counts its calls."""
 
+import sys
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ WARM_UP_ROUNDS = 2
 ROUNDS = 6
 OWN_FILES = ("<string>", *(f"{ROOT}/{name}/" for name in ("plait", "gateways", "node", "cluster", "replication")))
 """The constructors of dataclasses are in `<string>`."""
-PER_RECORD = ":read_varint"
+PER_RECORD = (":read_varint",) if sys.version_info >= (3, 12) else ()
 """Without the compiled codecs, a thread checks large batches. Its calls are counted only from Python 3.12."""
 
 
