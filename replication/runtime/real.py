@@ -32,7 +32,7 @@ KEEPALIVE_PROBES_MAX = 3
 PWRITEV_PARTS_MAX = 512
 """Maximum buffers per pwritev call (Linux's IOV_MAX is 1,024)."""
 DIRECT_BUFFER_BYTES = 16 << 20
-"""Initial size of the page-aligned buffer that direct writes need. Only its used pages take memory."""
+"""Size of the page-aligned buffer that a file's direct writes reuse. Only its used pages take memory."""
 
 
 CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
