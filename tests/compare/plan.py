@@ -151,7 +151,14 @@ PEERS = {
         brokers.kafka,
         ("batched-100", "batched-1k", *KAFKA_CLIENT),
         "kafka",
-        warm_up=("batched-100", "kafka-produce-1k-lz4", "kafka-consume-100", "kafka-latency"),
+        warm_up=(
+            "batched-100",
+            "kafka-produce-100",
+            "kafka-produce-1k",
+            "kafka-produce-1k-lz4",
+            "kafka-consume-100",
+            "kafka-latency",
+        ),
     ),
     # Concurrent receives from one of moto's queues return the same message.
     "moto": Peer(f"moto {install.MOTO_VERSION}", brokers.moto, ("sqs-send", "sqs-1", "sqs-spread"), "sqs"),
