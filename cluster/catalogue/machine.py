@@ -6,7 +6,7 @@ it new ids.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import cbor2
 from msgspec import Struct
@@ -22,6 +22,7 @@ from cluster.model.account_commands import AccountCommand
 from cluster.model.commands import (
     ActivateFeatures,
     AddNode,
+    AddShard,
     AllocateProducers,
     Bootstrap,
     ChangeNode,
@@ -35,6 +36,7 @@ from cluster.model.commands import (
     RemoveNode,
     ResizeTopic,
     SetLiveness,
+    SetShards,
     decode_command,
 )
 from cluster.model.definition_commands import (
@@ -58,7 +60,8 @@ from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
-from cluster.placement.placer import NodeLoad, metadata_voters, place
+from cluster.placement.placer import metadata_voters, place
+from cluster.placement.shards import Hosts
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError, Unavailable
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
@@ -174,6 +177,18 @@ class Catalogue:
         """Return all nodes, sorted by id."""
         return self._members.all()
 
+    def hosts(self) -> list[Node]:
+        """Return the first shard of each host, sorted by id."""
+        return [node for node in self.nodes() if not node.shard]
+
+    def shards_of(self, host: int) -> list[Node]:
+        return self._members.of_host(host)
+
+    def host_of(self, node_id: int) -> int:
+        """Return the id of a node's host. An unknown node counts as a host of its own."""
+        node = self._members.get(node_id)
+        return node_id if node is None else node.host_id
+
     def node_was_removed(self, node_id: int) -> bool:
         return self._members.was_removed(node_id)
 
@@ -199,13 +214,13 @@ class Catalogue:
     def assignments(self) -> Assignments:
         return self._assignments
 
-    def replication_factor(self, settings: Settings, nodes: int) -> int | None:
-        """Return the replicas that a topic's partitions should have on `nodes` nodes, or None for the default.
+    def replication_factor(self, settings: Settings, hosts: int) -> int | None:
+        """Return the replicas that a topic's partitions should have on `hosts` hosts, or None for the default.
 
         In Kafka, two replicas survive the loss of one node. A Raft group needs three for that.
         """
         is_kafka_pair = settings.replicas == 2 and created_by_kafka(settings.attributes or {})
-        return 3 if is_kafka_pair and nodes >= 3 and self.features_used >= LEVEL_7 else settings.replicas
+        return 3 if is_kafka_pair and hosts >= 3 and self.features_used >= LEVEL_7 else settings.replicas
 
     def group_is_deleted(self, group: int) -> bool:
         """Return whether a Raft group's topic was deleted, so that its data may be removed.
@@ -221,6 +236,11 @@ class Catalogue:
             return self.group_is_deleted(group)
         there = any(each.replica == replica for each in (*assignment.target, *assignment.leaving))
         return group != METADATA_GROUP and replica < assignment.next_replica and not there
+
+    def is_removable(self, node: Node) -> bool:
+        """Return whether a node is leaving and has no replicas. A host's first shard is the last to go."""
+        is_empty = node.state == "leaving" and not self._assignments.replicas_on(node.node_id)
+        return is_empty and len(self.shards_of(node.node_id)) <= 1
 
     def consumer_is_live(self, consumer: str) -> bool:
         """Return whether a consumer's node is alive and has not restarted since the consumer attached."""
@@ -273,6 +293,8 @@ class Catalogue:
                 return self._add_node(command)
             case ChangeNode():
                 return self._change_node(command)
+            case SetShards():
+                return self._set_shards(command)
             case RemoveNode():
                 return self._remove_node(command)
             case SetLiveness():
@@ -330,10 +352,29 @@ class Catalogue:
         if existing is not None:
             return existing
         self._check_version(command.features)
+        if isinstance(command, AddShard):
+            self._check_replaceable(command)
         node = self._members.add(command, max(self.log_time_ms, command.log_time_ms))
         self._bump_version(command.log_time_ms)
         self._add_metadata_learner(node)
         return node
+
+    def _check_replaceable(self, command: AddShard) -> None:
+        """Raise AlreadyExists if an earlier shard with this number had data that no other node has."""
+        earlier = {node.node_id for node in self.shards_of(command.host) if node.shard == command.shard}
+        started = {node for node in earlier if self._members.find(node).incarnation}
+        for _, assignment in self._assignments.items() if started else ():
+            voting = {each.node for each in (*assignment.target, *assignment.leaving) if each.votes}
+            if len(assignment.voters) == 1 and voting & started:
+                raise AlreadyExists(
+                    f"shard {command.shard} of host {command.host} has the only replica of some partitions, but "
+                    "its data directory is empty; restore it, or keep the rest with `plait recover`"
+                )
+
+    def _set_shards(self, command: SetShards) -> Node:
+        first = self._members.with_shards(command)
+        self._bump_version(command.log_time_ms)
+        return self._members.put_host(first)
 
     def _check_version(self, features: int) -> None:
         if features < self.features_used:
@@ -359,17 +400,17 @@ class Catalogue:
 
     def _change_node(self, command: ChangeNode) -> Node:
         node = self._members.with_state(command)
-        existing = self._members.find(command.node_id)
+        existing = self._members.find(node.node_id)
         if node == existing:
             return existing
-        others = [each for each in self.nodes() if each.state == "active" and each.node_id != node.node_id]
+        others = [each for each in self.hosts() if each.state == "active" and each.node_id != node.node_id]
         if node.state != "active" and not others:
             raise Unavailable(
                 f"node {node.node_id} is the last active node; nothing was changed: add a node to take "
                 "over its replicas first"
             )
         self._bump_version(command.log_time_ms)
-        return self._members.put(node)
+        return self._members.put_host(node)
 
     def _set_liveness(self, command: SetLiveness) -> Node:
         node = self._members.with_liveness(command)
@@ -380,7 +421,7 @@ class Catalogue:
 
     def _remove_node(self, command: RemoveNode) -> Node:
         node = self._members.find(command.node_id)
-        if node.state != "leaving" or self._assignments.replicas_on(node.node_id):
+        if not self.is_removable(node):
             raise Unavailable(
                 f"node {node.node_id} still has {self._assignments.replicas_on(node.node_id)} replicas "
                 "or is not leaving; it was not removed"
@@ -421,7 +462,7 @@ class Catalogue:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
-        groups = self._new_groups(settings.partitions - len(topic.groups), settings, command.avoid)
+        groups = self._new_groups(topic.groups, settings, command.avoid)
         return self._topics.update(topic, settings, groups)
 
     def _change(self, command: ChangeTopic) -> Topic:
@@ -435,27 +476,31 @@ class Catalogue:
         return self._topics.update(topic, settings, ())
 
     def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, avoid: Sequence[int]) -> Topic:
-        groups = self._new_groups(settings.partitions, settings, avoid)
+        groups = self._new_groups((), settings, avoid)
         self.keys.remove(name)
         return self._topics.add(kind, name, settings, groups, created_ms)
 
-    def _new_groups(self, count: int, settings: Settings, avoid: Sequence[int]) -> tuple[int, ...]:
-        groups = self._topics.allocate_groups(count)
-        loads = self._candidates(avoid)
-        wanted, default = self.replication_factor(settings, len(loads)), self.settings.default_replicas
-        if self.features_used >= LEVEL_6:
-            loads = [load for load in loads if load.node == pinned_node(settings)] or loads
-        for group in groups:
-            self._assignments.put(group, initial_assignment(place(wanted, loads, default)))
+    def _new_groups(self, existing: Sequence[int], settings: Settings, avoid: Sequence[int]) -> tuple[int, ...]:
+        """Allocate and place the groups that a topic lacks. Unstarted nodes and `avoid` count as down."""
+        groups = self._topics.allocate_groups(settings.partitions - len(existing))
+        active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
+        loads = {load.node: load for load in self._assignments.node_loads(active)}
+        for node in active:
+            loads[node.node_id].down = not node.incarnation or node.node_id in avoid
+        count = sum(not node.shard for node in active)
+        wanted, default = self.replication_factor(settings, count), self.settings.default_replicas
+        hosts = (
+            Hosts(active, {node for node, load in loads.items() if not load.down}) if count < len(active) else None
+        )
+        pinned = pinned_node(settings) if self.features_used >= LEVEL_6 else 0
+        for partition, group in enumerate(groups, len(existing)):
+            nodes: Iterable[int] = loads
+            if pinned in loads:
+                nodes = [pinned]
+            elif hosts is not None:
+                nodes = hosts.choose((existing or groups)[0], partition).values()
+            self._assignments.put(group, initial_assignment(place(wanted, [loads[n] for n in nodes], default)))
         return groups
-
-    def _candidates(self, avoid: Sequence[int]) -> list[NodeLoad]:
-        """Return the load of each node that can take replicas. Unstarted nodes and `avoid` are marked down."""
-        active = [node for node in self.nodes() if node.state == "active"] or self.nodes()
-        loads = self._assignments.node_loads(active)
-        for node, load in zip(active, loads, strict=True):
-            load.down = not node.incarnation or node.node_id in avoid
-        return loads
 
     # Subscriptions, definitions and cluster settings
 
@@ -525,8 +570,9 @@ class Catalogue:
         places = [Placement(node, bool(votes)) for node, votes in command.places]
         if not any(votes for _, votes in places) or len({node for node, _ in places}) < len(places):
             raise BadRequest(f"group {command.group} needs a voter and distinct nodes; nothing was changed")
-        for node, _ in places:
-            self._members.find(node)
+        hosts = {self._members.find(node).host_id for node, _ in places}
+        if command.group != METADATA_GROUP and len(hosts) < len(places):
+            raise BadRequest(f"group {command.group} needs distinct hosts; nothing was changed")
         self._bump_version(command.log_time_ms)
         numbered = command.group == METADATA_GROUP
         changed = assignment.reassigned(places, command.renew, numbered=numbered)

@@ -17,13 +17,14 @@ class ReplicaPlans:
     """Plans from the node states and loads at its creation. Create a new one after the catalogue has changed."""
 
     def __init__(self, catalogue: Catalogue, is_up: Callable[[int], bool], leaving: int = 0) -> None:
-        """`leaving` is a node to treat as if its removal had begun."""
+        """`leaving` is a host to treat as if its removal had begun."""
         self._catalogue = catalogue
-        nodes = [replace(node, state="leaving") if node.node_id == leaving else node for node in catalogue.nodes()]
+        nodes = [replace(node, state="leaving") if node.host_id == leaving else node for node in catalogue.nodes()]
         up = [node.node_id for node in nodes if is_up(node.node_id)]
         loads = catalogue.assignments.node_loads(nodes)
         self.cluster = rebalance.ClusterLoad(nodes, loads, up, catalogue.settings.default_replicas)
-        self.down = [node.node_id for node in nodes if node.node_id not in up]
+        self.down = sorted({node.host_id for node in nodes if node.node_id not in self.cluster.up})
+        """The hosts that are down, or have a shard that is."""
         self._size = self.cluster.size
         self._deferred: dict[tuple[tuple[Replica, ...], int | None], bool] = {}
 
@@ -34,7 +35,10 @@ class ReplicaPlans:
         found = self._catalogue.partition_of(group)
         if found is None or self.cluster.is_healthy(pinned_node(found[0].settings)):
             return None
-        return rebalance.plan_reassignment(assignment, self._factor(group), self.cluster)
+        topic, partition = found
+        return rebalance.plan_reassignment(
+            assignment, self._factor(group), self.cluster, topic.groups[0], partition
+        )
 
     def wanted_replicas(self, group: int) -> int:
         """Return how many replicas of a group should be in sync."""
@@ -50,9 +54,12 @@ class ReplicaPlans:
             return not self.cluster.has_majority(assignment.placements)
         if group == METADATA_GROUP:
             return rebalance.is_metadata_deferred(assignment, self.cluster)
+        cluster = self.cluster
+        if found := self._catalogue.partition_of(group):
+            assignment, cluster = cluster.for_partition(assignment, found[0].groups[0], found[1])
         key = assignment.target, self._factor(group)
         if key not in self._deferred:
-            self._deferred[key] = rebalance.is_deferred(assignment, key[1], self.cluster)
+            self._deferred[key] = rebalance.is_deferred(assignment, key[1], cluster)
         return self._deferred[key]
 
     def _factor(self, group: int) -> int | None:

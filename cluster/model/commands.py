@@ -51,6 +51,23 @@ class AddNode(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 290, since=7)
+class AddShard(AddNode, frozen=True):
+    """Allocate an id to a further shard of a host. It replaces an earlier shard with the same number."""
+
+    host: int
+    shard: int
+
+
+@command(CATALOGUE, 291, since=7)
+class SetShards(Struct, frozen=True):
+    """Set the number of a host's shards. Those with higher numbers begin to leave."""
+
+    host: int
+    shards: int
+    log_time_ms: int
+
+
 @command(CATALOGUE, 2)
 class RegisterNode(Struct, frozen=True):
     """Record that a node has started or restarted, with its current addresses.
@@ -75,7 +92,7 @@ class RegisterNode(Struct, frozen=True):
 
 @command(CATALOGUE, 7)
 class ChangeNode(Struct, frozen=True):
-    """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
+    """Set a node's host to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
 
     node_id: int
     state: str
@@ -201,6 +218,7 @@ Command = (
     | DeleteTopic
     | AllocateProducers
     | AddNode
+    | SetShards
     | ChangeNode
     | RemoveNode
     | ResizeTopic

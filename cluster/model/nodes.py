@@ -2,6 +2,8 @@
 
 AddNode allocates an id, and RegisterNode records each start. A node is active, draining or leaving. A leaving node
 is removed once it has no replicas.
+
+A host runs one node, or several as shards. Its id is that of its first shard, whose state the others follow.
 """
 
 from __future__ import annotations
@@ -12,12 +14,13 @@ from typing import Any, Literal
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from cluster.model.commands import AddNode, ChangeNode, RegisterNode, SetLiveness
+from cluster.model.commands import AddNode, AddShard, ChangeNode, RegisterNode, SetLiveness, SetShards
 from cluster.model.names import check_node_name
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
 
-NODES_MAX = 64
-"""Maximum nodes per cluster. Every node has a catalogue replica."""
+HOSTS_MAX = 64
+NODES_MAX = 512
+"""Maximum nodes per cluster, counting each shard. Every node has a catalogue replica and links to all others."""
 REMOVED_MAX = 100_000
 """Maximum removed node ids that are remembered to keep those nodes from rejoining."""
 NODE_ID_MAX = 2**31 - 1
@@ -49,6 +52,20 @@ class Node(Struct, frozen=True):
     state: State = "active"
     dead: bool = False
     """Whether the node has been unreachable long enough for its replicas to be reassigned."""
+    host: int = 0
+    """The id of the host's first shard, or 0 for that shard itself."""
+    shard: int = 0
+    shards: int = 1
+    """How many shards the host should have."""
+
+    @property
+    def host_id(self) -> int:
+        return self.host or self.node_id
+
+    def to_row(self) -> list[Any]:
+        """Return the field values, without those of shards if they are unused, so that older nodes can read it."""
+        row = list(astuple(self))
+        return row if self.shard or self.shards > 1 else row[:-3]
 
 
 class Nodes:
@@ -67,6 +84,10 @@ class Nodes:
 
     def all(self) -> list[Node]:
         return [self._nodes[node_id] for node_id in sorted(self._nodes)]
+
+    def of_host(self, host: int) -> list[Node]:
+        """Return a host's shards in the order in which they joined."""
+        return [node for node in self.all() if node.host_id == host]
 
     def was_removed(self, node_id: int) -> bool:
         """Return whether a node was removed and must not rejoin."""
@@ -93,23 +114,29 @@ class Nodes:
         _check(command.name, command.peer, command.native, command.rack)
         if command.disk < 1:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
+        self._check_room(is_host=not isinstance(command, AddShard))
+        addresses = command.native, command.peer
+        node = Node(
+            self._next, command.name, 0, log_time_ms, *addresses, command.rack, command.disk, command.features
+        )
+        if not isinstance(command, AddShard):
+            return self.put(node)
+        first = self.find(command.host)
+        if first.shard or first.state == "leaving" or not 0 < command.shard < first.shards:
+            raise NotFound(f"host {command.host} takes no shard {command.shard}; it was not added")
+        self.put(replace(node, host=first.node_id, shard=command.shard))
+        self.put_host(first)
+        return self._nodes[node.node_id]
+
+    def _check_room(self, *, is_host: bool) -> None:
+        if is_host and sum(not node.shard for node in self._nodes.values()) >= HOSTS_MAX:
+            raise LimitReached(
+                f"the cluster already has the maximum of {HOSTS_MAX:,} nodes; remove one first", reason="nodes"
+            )
         if len(self._nodes) >= NODES_MAX:
             raise LimitReached(
-                f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first", reason="nodes"
+                f"the cluster already has the maximum of {NODES_MAX:,} shards; lower --shards", reason="nodes"
             )
-        return self.put(
-            Node(
-                self._next,
-                command.name,
-                0,
-                log_time_ms,
-                command.native,
-                command.peer,
-                command.rack,
-                command.disk,
-                command.features,
-            )
-        )
 
     def check_registration(self, command: RegisterNode) -> Node | None:
         """Raise PlaitError for an invalid registration. Return the node if this is a retry, otherwise None."""
@@ -121,10 +148,8 @@ class Nodes:
                 "an empty data directory and --join, as a new node"
             )
         existing = self._nodes.get(command.node_id)
-        if existing is None and len(self._nodes) >= NODES_MAX:
-            raise LimitReached(
-                f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first", reason="nodes"
-            )
+        if existing is None:
+            self._check_room(is_host=True)
         incarnation = existing.incarnation if existing else 0
         if existing is not None and 0 < command.start == incarnation:
             return existing
@@ -164,12 +189,34 @@ class Nodes:
         return node
 
     def with_state(self, command: ChangeNode) -> Node:
-        """Return a copy of the node's record with the state from `command`. Raises NotFound or BadRequest."""
-        node = self.find(command.node_id)
+        """Return the host's first shard with the state from `command`. Raises NotFound or BadRequest."""
+        node = self.find(self.find(command.node_id).host_id)
         for state in STATES:
             if state == command.state:
                 return replace(node, state=state)
         raise BadRequest(f"node state must be one of {', '.join(STATES)}, not {command.state!r}")
+
+    def with_shards(self, command: SetShards) -> Node:
+        """Return the host's first shard with the count from `command`. Raises PlaitError."""
+        first = self.find(command.host)
+        if first.shard or command.shards < 1:
+            raise BadRequest(f"node {command.host} cannot have {command.shards} shards; nothing was changed")
+        others = sum(node.shards for node in self._nodes.values() if not node.shard and node is not first)
+        if others + command.shards > NODES_MAX:
+            raise BadRequest(
+                f"a cluster has at most {NODES_MAX:,} shards, and its other hosts have {others:,}; lower --shards"
+            )
+        return replace(first, shards=command.shards)
+
+    def put_host(self, first: Node) -> Node:
+        """Store a host's first shard, and give the others its state. Surplus and replaced shards are leaving."""
+        self.put(first)
+        shards = self.of_host(first.node_id)
+        newest = {node.shard: node for node in shards}
+        for node in shards:
+            stays = node.shard < first.shards and newest[node.shard] is node
+            self.put(replace(node, shards=first.shards, state=first.state if stays else "leaving"))
+        return first
 
     def remove(self, node_id: int) -> None:
         del self._nodes[node_id]
@@ -178,9 +225,9 @@ class Nodes:
             del self._removed[min(self._removed)]
 
     def revive(self, node: Node) -> None:
-        """Store a node as active and alive, even if it was removed."""
+        """Store a node as an active, live host without shards, even if it was removed."""
         self._removed.pop(node.node_id, None)
-        self.put(replace(node, state="active", dead=False))
+        self.put(replace(node, state="active", dead=False, host=0, shard=0, shards=1))
 
     def put(self, node: Node) -> Node:
         self._nodes[node.node_id] = node
@@ -189,8 +236,7 @@ class Nodes:
 
     def to_snapshot(self) -> tuple[int, list[list[Any]], list[int]]:
         """Return (next node id, the field values of each node, ids of removed nodes)."""
-        nodes = [list(astuple(node)) for node in self.all()]
-        return self._next, nodes, sorted(self._removed)
+        return self._next, [node.to_row() for node in self.all()], sorted(self._removed)
 
     def restore(self, next_id: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:
         self._next = next_id

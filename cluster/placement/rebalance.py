@@ -8,10 +8,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from copy import copy
+
+from msgspec.structs import replace
 
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment, Placement
 from cluster.placement.placer import REPLICAS_DEFAULT, NodeLoad, metadata_voters, pick, replica_counts
+from cluster.placement.shards import Hosts
 
 IMBALANCE_THRESHOLD = 2
 """Minimum difference in replica or leader count that justifies a move."""
@@ -40,11 +44,26 @@ class ClusterLoad:
         """Healthy, reachable nodes, which may receive new replicas."""
         self.absent = {node.node_id for node in nodes if node.state == "active"} - self.up
         """Active nodes that are down, and could take replicas if they returned."""
+        self.size = sum(node.state != "leaving" and not node.shard for node in nodes)
+        """Number of hosts, excluding those being removed from the cluster."""
+        self.further_shards = {node.node_id: node.host for node in nodes if node.shard}
+        """The host of each node that is not its host's first shard."""
+        self._hosts = Hosts(nodes, self.up)
 
-    @property
-    def size(self) -> int:
-        """Number of nodes, excluding those being removed from the cluster."""
-        return sum(state != "leaving" for state in self._states.values())
+    def for_partition(
+        self, assignment: Assignment, first_group: int, partition: int
+    ) -> tuple[Assignment, ClusterLoad]:
+        """Return the assignment with its replicas on the right shards, and the cluster with one shard per host."""
+        if not self.further_shards:
+            return assignment, self
+        hosts = self._hosts
+        chosen = hosts.choose(first_group, partition, assignment.nodes)
+        narrowed = copy(self)
+        narrowed.eligible = self.eligible.intersection(chosen.values())
+        narrowed.absent = self.absent.intersection(chosen.values())
+        moves = {host: node for host, node in chosen.items() if node in self.up}
+        target = (each._replace(node=moves.get(hosts.host_of(each.node), each.node)) for each in assignment.target)
+        return replace(assignment, target=tuple(target)), narrowed
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
         return replica_counts(replicas, nodes, self._default_replicas)
@@ -67,14 +86,16 @@ class ClusterLoad:
 
 
 def plan_reassignment(
-    assignment: Assignment, replicas: int | None, cluster: ClusterLoad
+    assignment: Assignment, replicas: int | None, cluster: ClusterLoad, first_group: int = 0, partition: int = 0
 ) -> list[Placement] | None:
     """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
-    placements, is_safe = _best_placement(assignment, replicas, cluster)
-    if not is_safe or placements == list(assignment.placements):
-        return None
-    _update_loads(assignment, placements, cluster)
-    return placements
+    on_shards, cluster = cluster.for_partition(assignment, first_group, partition)
+    _update_loads(assignment, on_shards.placements, cluster)
+    placements, is_safe = _best_placement(on_shards, replicas, cluster)
+    if not is_safe:
+        placements = list(assignment.placements)
+    _update_loads(on_shards, placements, cluster)
+    return None if placements == list(assignment.placements) else placements
 
 
 def plan_metadata_reassignment(assignment: Assignment, cluster: ClusterLoad) -> list[Placement] | None:
@@ -132,10 +153,11 @@ def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tu
     nodes = [node for node in assignment.nodes if cluster.may_keep(node) or _needs_catalogue(node, cluster)]
     nodes += sorted(cluster.eligible - set(assignment.nodes))  # nodes reactivated after they began leaving
     voted = set(assignment.voters.values())
-    candidates = [node for node in nodes if node in cluster.eligible or node in voted]
+    firsts = [node for node in nodes if node not in cluster.further_shards]  # one vote per host
+    candidates = [node for node in firsts if node in cluster.eligible or node in voted]
     if not candidates:
         return list(assignment.placements), not cluster.absent
-    wanted = len(_metadata_voters(cluster.absent.intersection(nodes).union(candidates), voted, cluster, ()))
+    wanted = len(_metadata_voters(cluster.absent.intersection(firsts).union(candidates), voted, cluster, ()))
     # A voter that restarts keeps its vote, unless the group would be too weak with it.
     for down in ((), set(candidates) - cluster.up):
         voting = _metadata_voters(candidates, voted, cluster, down)
@@ -190,8 +212,8 @@ def _choose_voters(
 
 
 def _needs_catalogue(node: int, cluster: ClusterLoad) -> bool:
-    """Return whether a leaving node still hosts partitions and so needs its catalogue replica."""
-    return node in cluster.loads and cluster.loads[node].held > 1
+    """Return whether a leaving node needs its catalogue replica, for its partitions or its host's shards."""
+    return node in cluster.further_shards.values() or (node in cluster.loads and cluster.loads[node].held > 1)
 
 
 def _kept(assignment: Assignment, count: int, cluster: ClusterLoad) -> list[int]:

@@ -172,7 +172,7 @@ def test_total_partition_count_is_limited(harness, monkeypatch):
 
 def test_topic_and_node_counts_are_limited(harness, monkeypatch):
     monkeypatch.setattr("cluster.catalogue.topics.TOPICS_MAX", 2)
-    monkeypatch.setattr("cluster.model.nodes.NODES_MAX", 1)
+    monkeypatch.setattr("cluster.model.nodes.HOSTS_MAX", 1)
     harness.value(CreateTopic("topic", "a", {}, 1))
     harness.refused(CreateTopic("topic", "b", {}, 2), errors.LimitReached)
     harness.value(RegisterNode(1, "a", 3))

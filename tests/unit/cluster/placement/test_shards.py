@@ -1,0 +1,248 @@
+"""Placement on hosts with several shards, through the catalogue's commands."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import cbor2
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.catalogue.replica_plans import ReplicaPlans
+from cluster.model import commands
+from cluster.model.features import FEATURES
+from cluster.model.nodes import NODES_MAX
+from cluster.placement.shards import shard_number
+from plait.wire.errors import AlreadyExists, BadRequest, NotFound
+
+
+class World:
+    """A catalogue and its controller. Moves complete at once."""
+
+    def __init__(self, *shards):
+        self.catalogue, self.down, self._disks = Catalogue(), set(), 100
+        hosts = range(1, len(shards) + 1)
+        self.apply(commands.Bootstrap("cluster", 0, dict.fromkeys(hosts, 1), 2))
+        for host in hosts:
+            self.register(host)
+        self.apply(commands.ActivateFeatures(FEATURES, 0))
+        for host, count in zip(hosts, shards, strict=True):
+            self.set_shards(host, count)
+
+    def apply(self, command):
+        result = self.catalogue.apply_command(self.catalogue.applied_index + 1, commands.encode_command(command))
+        if result.error is not None:
+            raise result.error
+        return result.value
+
+    def register(self, node):
+        self.apply(commands.RegisterNode(node, "n", 0, features=FEATURES))
+
+    def add_shard(self, host, number):
+        self._disks += 1
+        node = self.apply(commands.AddShard(self._disks, "n", "a:1", "", "", FEATURES, 0, host, number))
+        self.register(node.node_id)
+        return node.node_id
+
+    def set_shards(self, host, count):
+        self.apply(commands.SetShards(host, count, 0))
+        for number in set(range(count)) - {node.shard for node in self.catalogue.shards_of(host)}:
+            self.add_shard(host, number)
+
+    def nodes_of(self, host):
+        return [node.node_id for node in self.catalogue.shards_of(host)]
+
+    def create(self, partitions=1, **options):
+        name, options = f"q{self.catalogue.version}", {"partitions": partitions, **options}
+        topic = self.apply(commands.CreateTopic("queue", name, options, 0, sorted(self.down)))
+        self.check()
+        return topic.groups
+
+    def settle(self):
+        """Return the number of moves until nothing is better."""
+        catalogue, moves = self.catalogue, 0
+        for _ in range(40):
+            before, plans = catalogue.version, ReplicaPlans(catalogue, lambda node: node not in self.down)
+            for group, assignment in list(catalogue.assignments.items()):
+                can_move = plans.cluster.has_majority(assignment.placements)
+                if can_move and (places := plans.better_placement(group, assignment)):
+                    self.apply(commands.Reassign(group, assignment.epoch, [[n, int(v)] for n, v in places], [], 0))
+                    moves += 1
+                self.apply(commands.CompleteReassignment(group, catalogue.assignment(group).epoch, 0))
+            for node in filter(catalogue.is_removable, catalogue.nodes()):
+                self.apply(commands.RemoveNode(node.node_id, 0))
+            self.check()
+            if catalogue.version == before:
+                return moves
+        raise AssertionError("it never comes to rest")
+
+    def check(self):
+        for group, assignment in self.catalogue.assignments.items():
+            nodes = list(assignment.voters.values()) if group == METADATA_GROUP else assignment.nodes
+            assert len(set(map(self.catalogue.host_of, nodes))) == len(nodes), (group, assignment)
+
+    def places(self, group):
+        """Return the (host, shard) of each replica."""
+        nodes = map(self.catalogue.node, self.catalogue.assignment(group).nodes)
+        return sorted((node.host_id, node.shard) for node in nodes)
+
+    def leaders(self, groups):
+        return Counter(self.catalogue.assignment(group).preferred for group in groups)
+
+
+@pytest.mark.parametrize("shards", [2, 3, 4, 8, 16])
+def test_partitions_and_consecutive_queues_take_the_shards_in_turn(shards):
+    assert {shard_number(77, partition, shards) for partition in range(shards)} == set(range(shards))
+    assert {shard_number(group, 0, shards) for group in range(5 * shards, 6 * shards)} == set(range(shards))
+
+
+@pytest.mark.parametrize("shards", [2, 4, 8])
+@pytest.mark.parametrize("stride", [2, 3, 4])
+def test_queues_that_alternate_with_others_use_all_shards(shards, stride):
+    counts = Counter(shard_number(9 + stride * number, 0, shards) for number in range(25 * shards))
+    assert len(counts) == shards
+    assert max(counts.values()) <= 32
+
+
+def test_a_single_host_keeps_one_copy_and_one_catalogue_voter():
+    world = World(4)
+    groups = world.create(8, replicas=3)
+    world.settle()
+    assert Counter(place for group in groups for place in world.places(group)) == {(1, n): 2 for n in range(4)}
+    assert list(world.catalogue.assignment(METADATA_GROUP).voters) == [1]
+
+
+def test_a_group_has_the_same_shard_on_every_host_and_leaders_are_even():
+    world = World(8, 8, 8)
+    world.settle()
+    groups = world.create(240)
+    assert world.settle() == 0
+    assert all(len({shard for _, shard in world.places(group)}) == 1 for group in groups)
+    leaders = world.leaders(groups)
+    assert len(leaders) == 24
+    assert max(leaders.values()) - min(leaders.values()) <= 2  # the coordinators count too
+    assert sorted(world.catalogue.assignment(METADATA_GROUP).voters) == [1, 2, 3]
+
+
+def test_groups_created_while_a_host_is_down_still_span_three_hosts():
+    world = World(8, 8, 8)
+    world.down = set(world.nodes_of(3))
+    groups = world.create(48)
+    for node in world.down:
+        world.apply(commands.SetLiveness(node, 1, True, 0))
+    world.settle()
+    assert all([host for host, _ in world.places(group)] == [1, 2, 3] for group in groups)
+    assert world.down.isdisjoint(world.leaders(groups))
+
+
+def test_a_restarting_shard_keeps_its_replicas_and_a_dead_one_hands_them_to_its_siblings():
+    world = World(2, 2, 2)
+    world.settle()
+    groups, lost = world.create(8), world.nodes_of(2)[1]
+    world.down = {lost}
+    assert world.settle() == 0
+    world.apply(commands.SetLiveness(lost, 1, True, 0))
+    world.settle()
+    assert all(world.places(group)[1] == (2, 0) and len(world.places(group)) == 3 for group in groups)
+
+
+@pytest.mark.parametrize("state", ["active", "draining"])
+def test_a_host_gains_shards_and_gives_them_up(state):
+    world = World(1, 1, 1)
+    groups = world.create(16)
+    world.set_shards(2, 4)
+    world.settle()
+    assert Counter(world.places(group)[1] for group in groups) == {(2, number): 4 for number in range(4)}
+    world.apply(commands.ChangeNode(2, state, 0))
+    world.set_shards(2, 1)
+    world.settle()
+    assert world.nodes_of(2) == [2]
+    assert all(world.places(group) == [(1, 0), (2, 0), (3, 0)] for group in groups)
+
+
+def test_a_host_with_more_shards_gets_more_replicas():
+    world = World(4, 1, 1)
+    groups = world.create(120, replicas=1)
+    world.settle()
+    hosts = Counter(world.places(group)[0][0] for group in groups)
+    assert hosts[1] >= 3 * hosts[2] > 0
+
+
+def test_a_state_applies_to_the_whole_host_whose_first_shard_leaves_last():
+    world = World(2, 2, 2, 2)
+    groups, (first, second) = world.create(8), world.nodes_of(4)
+    world.apply(commands.ChangeNode(second, "leaving", 0))
+    assert [node.state for node in world.catalogue.shards_of(4)] == ["leaving"] * 2
+    world.settle()
+    assert all(map(world.catalogue.node_was_removed, (first, second)))
+    assert all(len(world.places(group)) == 3 for group in groups)
+
+
+def test_activating_a_host_does_not_keep_its_surplus_shards():
+    world = World(3, 1)
+    world.set_shards(1, 2)
+    for state in ("draining", "active"):
+        world.apply(commands.ChangeNode(1, state, 0))
+    assert [node.state for node in world.catalogue.shards_of(1)] == ["active", "active", "leaving"]
+
+
+def test_an_emptied_shard_is_replaced_only_if_other_hosts_have_its_data():
+    alone, three = World(2), World(2, 2, 2)
+    alone.create(4)
+    with pytest.raises(AlreadyExists, match="only replica"):
+        alone.add_shard(1, 1)
+    groups, old = three.create(4), three.nodes_of(1)[1]
+    three.down = {old}
+    new = three.add_shard(1, 1)
+    three.settle()
+    assert three.nodes_of(1) == [1, new]
+    assert all(len(three.places(group)) == 3 for group in groups)
+
+
+def test_invalid_shards_and_placements_are_refused():
+    world = World(2, 2)
+    with pytest.raises(NotFound, match="takes no shard 2"):
+        world.add_shard(1, 2)
+    (group,) = world.create()
+    with pytest.raises(BadRequest, match="distinct hosts"):
+        world.apply(commands.Reassign(group, 1, [[node, 1] for node in world.nodes_of(1)], [], 0))
+    with pytest.raises(BadRequest, match=f"at most {NODES_MAX} shards"):
+        world.apply(commands.SetShards(1, NODES_MAX - 1, 0))
+
+
+def test_thirty_hosts_of_sixteen_shards_fit_and_survive_a_snapshot():
+    world = World(*[16] * 30)
+    groups = world.create(160)
+    assert len(world.catalogue.nodes()) == 480
+    assert len(world.leaders(groups)) == 160
+    restored = Catalogue()
+    restored.restore(world.catalogue.snapshot())
+    assert restored.nodes() == world.catalogue.nodes()
+
+
+def test_nodes_without_shards_are_stored_as_earlier_versions_read_them():
+    _, rows, _ = cbor2.loads(World(1, 1).catalogue.snapshot())[6]
+    assert [len(row) for row in rows] == [11, 11]
+
+
+@settings(max_examples=150)
+@given(st.lists(st.integers(1, 4), min_size=1, max_size=5), st.data())
+def test_no_change_puts_two_replicas_on_a_host_and_all_come_to_rest(shards, data):
+    world, hosts = World(*shards), st.integers(1, len(shards))
+    groups = list(world.create(6))
+    for _ in range(4):
+        world.down = data.draw(st.sets(st.sampled_from([node.node_id for node in world.catalogue.nodes()])))
+        for node in world.catalogue.nodes():
+            is_dead = node.node_id in world.down and data.draw(st.booleans())
+            world.apply(commands.SetLiveness(node.node_id, 1, is_dead, 0))
+        world.set_shards(data.draw(hosts), data.draw(st.integers(1, 4)))
+        groups += world.create(3)
+        world.settle()
+    world.down = set()
+    for node in world.catalogue.nodes():
+        world.apply(commands.SetLiveness(node.node_id, 1, False, 0))
+    world.settle()
+    assert all(node.state == "active" for node in world.catalogue.nodes())
+    assert all(len(world.places(group)) == min(3, len(shards)) for group in groups)
