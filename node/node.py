@@ -8,7 +8,7 @@ the gateways before the node.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -53,8 +53,9 @@ from node.clock.monitor import ClockMonitor
 from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
 from node.metadata.feature_upgrade import FeatureUpgrader
+from node.metadata.host import Shard, declare_shards, other_hosts
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
-from node.metadata.join import JoinHandler, ask_members, join_cluster
+from node.metadata.join import SHARD, JoinHandler, ask_members, join_cluster
 from node.metadata.peer_addresses import PeerAddresses
 from node.metadata.rejoin import AddressExchange, replace_initial_node
 from node.metadata.service import Metadata
@@ -125,6 +126,7 @@ class NodeSettings:
     native: Address | None = None
     """Advertised client address, used in leader hints. None advertises no address."""
     rack: str = ""
+    shard: Shard = field(default_factory=Shard)
     secret: bytes = field(default=b"", repr=False)
     """Shared secret for peer authentication. An empty secret disables authentication."""
     authentication: EnableAuthentication | None = None
@@ -241,8 +243,9 @@ class Node:
             lambda: self.metadata.catalogue.settings,
             settings.memory_bytes_max,
             self._on_disk_sampled,
-            has_peers=lambda: bool(self.peers.nodes_known()),
+            has_peers=lambda: bool(self._other_hosts(self.peers.nodes_known())),
             shares_space=settings.shares_space,
+            shards=settings.shard.count,
         )
         environment.tasks.spawn("watch", self.watch.run)
         environment.tasks.spawn("clock", self.clock_monitor.run, self._rewind_if_ahead)
@@ -250,10 +253,14 @@ class Node:
         health.stage = SERVING
 
     def _check_storage(self, identity: NodeIdentity | None) -> None:
-        """Raise StorageDamaged if unidentified data was lost and there is no other node to recover it from."""
-        if identity is None or {*identity.addresses, *(self._settings.initial or ())} - {identity.node_id}:
+        """Raise StorageDamaged if unidentified data was lost and there is no other host to recover it from."""
+        if identity is None:
             return
-        if self.store.unattributed_loss is not None:
+        nodes = {*identity.addresses, *(self._settings.initial or ())}
+        if (
+            nodes <= {identity.node_id, *self._settings.shard.siblings}
+            and self.store.unattributed_loss is not None
+        ):
             raise StorageDamaged(
                 f"{self.store.unattributed_loss}, so acknowledged messages may be lost. "
                 "Restore the file from a backup, or salvage the rest with `plait recover`"
@@ -303,6 +310,7 @@ class Node:
             FEATURES,
             identity.cluster,
             identity.node_id,
+            extras={SHARD: settings.shard.number} if settings.shard.number else {},
         )
 
     def _check_identity(self, identity: NodeIdentity) -> None:
@@ -395,6 +403,7 @@ class Node:
         bootstrap = Bootstrap(identity.cluster_id, 0, founders, COORDINATORS) if founders else None
         metadata = self.metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
         self.health.metadata = metadata
+        self.clock_monitor.voters = self._other_hosts
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
         self.groups = GroupRegistry(
             environment,
@@ -426,6 +435,7 @@ class Node:
                 FEATURES,
             )
         )
+        await declare_shards(metadata, settings.shard, environment.clock)
         for node in metadata.catalogue.nodes():
             start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
             seen = self.peers.last_incarnation(node.node_id)
@@ -436,9 +446,14 @@ class Node:
         self.peers.on_join = JoinHandler(metadata, identity.cluster, own).admit
 
     def _is_alone(self) -> bool:
-        """Return whether this node has the catalogue's only replica."""
+        """Return whether this node has the catalogue's only replica, apart from its host's other shards."""
         group = self.metadata.replica.group
-        return group is not None and list(group.membership.members()) == [self.node_id]
+        if group is None or self._settings.shard.number:
+            return False
+        return group.membership.members().keys() - set(self._settings.shard.siblings) == {self.node_id}
+
+    def _other_hosts(self, nodes: Iterable[int]) -> list[int]:
+        return other_hosts(self.metadata.catalogue, self.node_id, nodes)
 
     def _create_services(self) -> None:
         """Create the background services for placement, leadership, automatic deletion and upgrades."""
@@ -449,7 +464,9 @@ class Node:
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
         )
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
-        self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._is_dead)
+        self._disk_alarms = DiskAlarms(
+            self.peers, self.pressure, self._space_changed, self._is_dead, self._other_hosts
+        )
         self._leader_balancer = LeaderBalancer(
             host,
             catalogue,
@@ -527,6 +544,7 @@ class Node:
             replicas,
             self.store,
             self.limits_reached,
+            self._settings.shard.native,
         )
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)

@@ -120,10 +120,10 @@ class HttpRoutes:
         )
 
     async def _healthz(self) -> HttpResponse:
-        return self._health_response("healthy", self._health.liveness_failures())
+        return self._health_response("healthy", (await self._health.of_host())[0])
 
     async def _readyz(self) -> HttpResponse:
-        return self._health_response("ready", self._health.readiness_failures())
+        return self._health_response("ready", (await self._health.of_host())[1])
 
     async def _metrics(self) -> HttpResponse:
         return response(200, METRICS_TYPE, await self._scrape())

@@ -97,9 +97,11 @@ def _check_partitions(count: int, low: int) -> None:
 
 
 def _check_assignments(request: Request, assignments: Sequence[Any], replicas: int) -> None:
-    """Accept only the assignment that Plait's own placement is sure to produce: a replica on every node."""
-    nodes = request.broker.topology.active_nodes()
-    if replicas != len(nodes) or any(sorted(each.broker_ids) != nodes for each in assignments):
+    """Accept only the assignment that Plait's own placement is sure to produce: a replica on every host."""
+    host_of = request.broker.topology.active_nodes()
+    nodes = sorted(set(host_of.values()))
+    named = (sorted(host_of.get(node, 0) for node in each.broker_ids) for each in assignments)
+    if replicas != len(nodes) or any(hosts != nodes for hosts in named):
         raise KafkaError(
             Code.INVALID_REPLICA_ASSIGNMENT,
             f"Plait places replicas itself; omit the assignment, or list all of the nodes {nodes}",

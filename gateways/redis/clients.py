@@ -1,15 +1,18 @@
-"""CLIENT. A client sees and controls only the connections that its own user has to this node."""
+"""CLIENT. A client sees and controls only the connections that its own user has to this host."""
 
 from __future__ import annotations
 
 import math
 import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.limits import NAME_BYTES_MAX
 from gateways.redis.replies import NULL_ARRAY, OK, Reply, Verbatim
-from gateways.redis.session import Request, Session
+from gateways.redis.session import Context, Request, Session
+from gateways.redis.shards import on_every_shard, shard_operation
 from gateways.redis.table import Command, Handlers
 
 _NAME = re.compile(rb"[!-~]*")
@@ -60,61 +63,93 @@ def reply_mode(request: Request) -> Reply:
 
 
 def list_(request: Request) -> Reply:
-    sessions, options = _visible(request.session), request.args[2:]
+    options, kind, numbers = request.args[2:], b"", None
     if len(options) == 2 and options[0].upper() == b"TYPE":
-        sessions = _of_type(sessions, options[1])
+        kind = _checked_type(options[1])
     elif len(options) > 1 and options[0].upper() == b"ID":
-        numbers = {integer(each, "Invalid client ID") for each in options[1:]}
-        sessions = [each for each in sessions if each.number in numbers]
+        numbers = [integer(each, "Invalid client ID") for each in options[1:]]
     elif options:
         raise RedisError(SYNTAX)
-    return Verbatim("".join(map(_describe, sessions)))
+    selection = _Selection(request.session.login.principal.user, kind, numbers)
+    return on_every_shard(request, _list, selection, then=lambda lines: Verbatim("".join(lines)))
 
 
 def kill(request: Request) -> Reply:
     me, options = request.session, request.args[2:]
-    sessions, skip_me = _visible(me), True
+    kind, numbers, skip_me = b"", None, True
     unsupported = RedisError("syntax error; CLIENT KILL takes the filters ID, TYPE and SKIPME, each once")
     filters = {name.upper(): value for name, value in zip(options[::2], options[1::2], strict=False)}
     if 2 * len(filters) != len(options):
         raise unsupported
     for name, value in filters.items():
         if name == b"ID":
-            number = integer(value, "client-id should be greater than 0")
-            sessions = [each for each in sessions if each.number == number]
+            numbers = [integer(value, "client-id should be greater than 0")]
         elif name == b"TYPE":
-            sessions = _of_type(sessions, value)
+            kind = _checked_type(value)
         elif name == b"SKIPME" and value.lower() in (b"yes", b"no"):
             skip_me = value.lower() == b"yes"
         else:
             raise unsupported
-    sessions = [each for each in sessions if not (skip_me and each is me)]
-    for session in sessions:
-        if session is me:
+    selection = _Selection(me.login.principal.user, kind, numbers)
+    kills_me = not skip_me and selection.has(me)
+
+    def count(killed: list[int]) -> int:
+        if kills_me:
             me.close_after_responses()
-        else:
-            session.disconnect(f"CLIENT KILL from {me.client}")
-    return len(sessions)
+        return sum(killed) + kills_me
+
+    return on_every_shard(request, _kill, selection, me.number, me.client, then=count)
 
 
 def unblock(request: Request) -> Reply:
     reason = b" ".join(request.args[3:]).upper()
     if reason not in (b"", b"TIMEOUT", b"ERROR"):
         raise RedisError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    reply = RedisError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED") if reason == b"ERROR" else NULL_ARRAY
-    number = integer(request.args[2])
-    return sum(each.unblock(reply) for each in _visible(request.session) if each.number == number)
+    selection = _Selection(request.session.login.principal.user, b"", [integer(request.args[2])])
+    return on_every_shard(request, _unblock, selection, reason == b"ERROR", then=sum)
 
 
-def _visible(me: Session) -> list[Session]:
-    principal = me.login.principal
-    return [each for each in me.context.sessions.values() if each.logged_in and each.login.principal == principal]
+class _Selection(NamedTuple):
+    user: str
+    kind: bytes
+    numbers: list[int] | None
+
+    def has(self, session: Session) -> bool:
+        return (
+            session.logged_in
+            and session.login.principal.user == self.user
+            and self.kind in (b"", b"pubsub" if session.subscribed else b"normal")
+            and (self.numbers is None or session.number in self.numbers)
+        )
 
 
-def _of_type(sessions: list[Session], kind: bytes) -> list[Session]:
+def _selected(context: Context, selection: Sequence[Any]) -> list[Session]:
+    return list(filter(_Selection(*selection).has, context.sessions.values()))
+
+
+@shard_operation
+def _list(context: Context, selection: Sequence[Any]) -> str:
+    return "".join(map(_describe, _selected(context, selection)))
+
+
+@shard_operation
+def _kill(context: Context, selection: Sequence[Any], asking_number: int, asking_client: str) -> int:
+    sessions = [each for each in _selected(context, selection) if each.number != asking_number]
+    for session in sessions:
+        session.disconnect(f"CLIENT KILL from {asking_client}")
+    return len(sessions)
+
+
+@shard_operation
+def _unblock(context: Context, selection: Sequence[Any], fails: bool) -> int:
+    reply = RedisError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED") if fails else NULL_ARRAY
+    return sum(each.unblock(reply) for each in _selected(context, selection))
+
+
+def _checked_type(kind: bytes) -> bytes:
     if kind.lower() not in _TYPES:
         raise RedisError(f"Unknown client type '{text(kind)}'")
-    return [each for each in sessions if kind.lower() == (b"pubsub" if each.subscribed else b"normal")]
+    return kind.lower()
 
 
 def _describe(session: Session) -> str:

@@ -10,6 +10,7 @@ from gateways.redis import metrics
 from gateways.redis.clients import Names
 from gateways.redis.handlers import HANDLERS
 from gateways.redis.session import Context, Session
+from gateways.redis.shards import serve_shards
 from gateways.redis.table import CommandTable
 from node.broker import Broker
 from node.monitoring.prometheus import Page
@@ -28,13 +29,15 @@ class RedisGateway(Listener):
         super().__init__(env, host, port, limits, ListenerCounters())
         self.heartbeat_interval_s = 0
         self._context = Context(env, broker, limits, CommandTable(HANDLERS), env.clock.monotonic_ns())
+        serve_shards(self._context)
 
     async def start(self) -> tuple[str, int]:
         host, self._context.port = await super().start()
         return host, self._context.port
 
     def new_session(self, connection: Connection) -> Session:
-        return Session(self._context, connection.number, connection)
+        siblings = self._context.node.siblings
+        return Session(self._context, connection.number * siblings.count + siblings.number, connection)
 
     def answers_after_eof(self, session: Session) -> bool:
         session.end_input()

@@ -1,12 +1,15 @@
-"""What the node says about itself: INFO, CONFIG, COMMAND and TIME. Every node is a standalone master."""
+"""What the host says about itself: INFO, CONFIG, COMMAND and TIME. Every host is a standalone master."""
 
 from __future__ import annotations
+
+from collections import Counter
 
 from gateways.redis import limits
 from gateways.redis.errors import RedisError, text
 from gateways.redis.handshake import REDIS_VERSION
 from gateways.redis.replies import Reply, Status, Verbatim
 from gateways.redis.session import Context, Request
+from gateways.redis.shards import on_every_shard, shard_operation
 from gateways.redis.table import Command, CommandTable, Handlers
 from node.broker import compile_glob
 from plait.version import __version__
@@ -18,17 +21,36 @@ NAMES_BYTES_MAX = 4_096
 def info(request: Request) -> Reply:
     wanted = {text(each).lower() for each in request.args[1:]}
     everything = not wanted or wanted & {"all", "default", "everything"}
-    return Verbatim(
-        "\r\n".join(
-            f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-            for title, fields in _sections(request.session.context).items()
-            if everything or title.lower() in wanted
+
+    def reply(counts: list[dict[str, int]]) -> Reply:
+        return Verbatim(
+            "\r\n".join(
+                f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+                for title, fields in _sections(
+                    request.session.context, sum(map(Counter, counts), Counter())
+                ).items()
+                if everything or title.lower() in wanted
+            )
         )
-    )
+
+    return on_every_shard(request, _count, then=reply)
 
 
-def _sections(context: Context) -> dict[str, dict[str, object]]:
+@shard_operation
+def _count(context: Context) -> dict[str, int]:
     sessions, counters = context.sessions.values(), context.counters
+    return {
+        "connected_clients": len(sessions),
+        "maxclients": context.limits.connections_max,
+        "blocked_clients": sum(each.waits for each in sessions),
+        "pubsub_clients": sum(each.subscribed for each in sessions),
+        "total_commands_processed": counters.commands.total(),
+        "total_error_replies": counters.errors.total(),
+        **{f"errorstat_{code}": count for code, count in counters.errors.items()},
+    }
+
+
+def _sections(context: Context, totals: Counter[str]) -> dict[str, dict[str, object]]:
     return {
         "Server": {
             "redis_version": REDIS_VERSION,
@@ -40,19 +62,13 @@ def _sections(context: Context) -> dict[str, dict[str, object]]:
             "uptime_in_seconds": (context.env.clock.monotonic_ns() - context.started_ns) // 10**9,
         },
         "Clients": {
-            "connected_clients": len(sessions),
-            "maxclients": context.limits.connections_max,
-            "blocked_clients": sum(each.waits for each in sessions),
-            "pubsub_clients": sum(each.subscribed for each in sessions),
+            name: totals[name] for name in ("connected_clients", "maxclients", "blocked_clients", "pubsub_clients")
         },
         "Memory": {"maxmemory": 0, "maxmemory_policy": "noeviction"},
         "Persistence": {"loading": 0, "aof_enabled": 1},
-        "Stats": {
-            "total_commands_processed": counters.commands.total(),
-            "total_error_replies": counters.errors.total(),
-        },
+        "Stats": {name: totals[name] for name in ("total_commands_processed", "total_error_replies")},
         "Replication": {"role": "master", "connected_slaves": 0},
-        "Errorstats": {f"errorstat_{code}": f"count={count}" for code, count in counters.errors.items()},
+        "Errorstats": {name: f"count={count}" for name, count in totals.items() if name.startswith("errorstat_")},
         "Cluster": {"cluster_enabled": 0},
     }
 

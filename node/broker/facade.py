@@ -42,6 +42,7 @@ from node.broker.redis.strings import StringService
 from node.broker.service import BrokerContext
 from node.broker.topology import Topology
 from node.broker.transactions import BrokerTransactions
+from node.metadata.siblings import Siblings
 from node.monitoring.status import StatusService
 from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.partitioner import Partitioner
@@ -82,6 +83,7 @@ class Broker:
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id)
         self.topology = topology
+        self.siblings = Siblings(metadata.catalogue, context.peers)
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context)
         self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview)

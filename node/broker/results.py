@@ -103,8 +103,17 @@ class ReplicaLag(Struct, frozen=True):
     """Either "behind" or "unreachable". An unreachable follower may lack no entry yet."""
 
 
+class ShardStatus(Struct, frozen=True):
+    node: int
+    shard: int
+    leads: int | UnsetType = UNSET
+    """Set only if the shard responded."""
+    leaving: bool | UnsetType = UNSET
+    """Set while the host gives up this shard."""
+
+
 class NodeStatus(Struct, frozen=True):
-    """One node. The optional fields are set only if the node responded (`heard`)."""
+    """One host, with the totals of its shards. The optional fields are set only if it responded (`heard`)."""
 
     node: int
     name: str
@@ -114,6 +123,8 @@ class NodeStatus(Struct, frozen=True):
     state: str
     incarnation: int
     heard: bool
+    shards: list[ShardStatus] | UnsetType = UNSET
+    """Set if there are several, even if the host did not respond."""
     version: str | UnsetType = UNSET
     stage: str | UnsetType = UNSET
     not_ready: list[str] | UnsetType = UNSET

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -39,6 +39,8 @@ class ClockMonitor:
         self._environment = environment
         self._clock = clock
         self._peers = peers
+        self.voters: Callable[[Iterable[int]], list[int]] = list
+        """Picks the peers whose clocks count."""
         self._is_first = True
         self._is_wrong = False
         self._is_saving = False
@@ -80,10 +82,10 @@ class ClockMonitor:
 
     async def compare(self) -> None:
         clock, status = self._clock, self._clock.status
-        answers = [await each.wait() for each in [self._ask(node) for node in self._peers.nodes_up()]]
+        answers = [await each.wait() for each in [self._ask(node) for node in self.voters(self._peers.nodes_up())]]
         own, now_ms = self._reading(), clock.monotonic_ns() // NS_PER_MS
         others = [each.after(now_ms) for each in answers if each is not None]
-        time_ms, is_agreed = choose_time([own, *others], len(self._peers.nodes_known()) + 1)
+        time_ms, is_agreed = choose_time([own, *others], len(self.voters(self._peers.nodes_known())) + 1)
         clock.set(time_ms)
         status.is_agreed = is_agreed
         if not agree(time_ms, own.cluster_ms):

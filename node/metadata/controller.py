@@ -102,7 +102,7 @@ class Controller(Actor):
             del self._unreachable[node_id]
         for node in self._catalogue.nodes():
             is_dead = self._is_dead(node, now_ns)
-            if node.state == "leaving" and not self._catalogue.assignments.replicas_on(node.node_id):
+            if self._catalogue.is_removable(node):
                 _logger.info("node is removed", node=node.node_id, name=node.name)
                 self._propose(RemoveNode(node.node_id, 0))
             elif is_dead != node.dead and node.incarnation:

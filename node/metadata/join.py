@@ -7,16 +7,17 @@ peer addresses. The new node then connects, replicates the catalogue and registe
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import structlog
 import trio
 
+from cluster.catalogue.machine import METADATA_GROUP
 from node.metadata.service import Metadata
-from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.errors import BadRequest, NotFound, PlaitError
 from replication.peers.auth import DIALER, Authenticator, ClusterKey
-from replication.peers.join import Join, Joined, request_join
-from replication.peers.protocol import VERSION_MAX, Refusal, RemoteRefusal
+from replication.peers.join import NODES_MAX, Join, Joined, request_join
+from replication.peers.protocol import HANDSHAKE_BYTES_MAX, VERSION_MAX, Refusal, RemoteRefusal
 from replication.runtime.environment import Environment
 
 _logger = structlog.get_logger("plait.node")
@@ -29,6 +30,9 @@ WARN_INTERVAL_MS = 5_000
 """Interval between warnings that the join has not succeeded yet."""
 RETRIABLE_CODES = ("busy", "disk")
 """Rejection codes after which a join is retried."""
+SHARD = "shard"
+"""The key in a JOIN's extras for the number of a shard, which joins through its host's first one."""
+ADDRESS_BYTES_MAX = HANDSHAKE_BYTES_MAX - 512
 
 Address = tuple[str, int]
 
@@ -121,8 +125,12 @@ class JoinHandler:
             raise Refusal("malformed", "the join request has no peer address")
         if join.node:
             self._check_replaceable(join)
+        if type(shard := join.extras.get(SHARD, 0)) is not int:
+            raise Refusal("malformed", "the join request's shard is not a number")
         try:
-            node = await self._metadata.add_node(join)
+            node = await self._metadata.add_node(join, shard)
+        except NotFound as error:  # the host is leaving, or has fewer shards
+            raise Refusal("busy", error.message) from None
         except PlaitError as error:
             raise Refusal("busy" if error.retriable else "refused", error.message) from None
         return self._joined(node.node_id)
@@ -142,7 +150,20 @@ class JoinHandler:
                 )
 
     def _joined(self, node: int) -> Joined:
-        addresses = {each.node_id: each.peer for each in self._metadata.catalogue.nodes()}
+        catalogue = self._metadata.catalogue
+        voters = self._metadata.leader_hints.nodes_of(METADATA_GROUP)
+        nodes = sorted(catalogue.nodes(), key=lambda each: (each.node_id not in voters, each.shard))
+        addresses = {each.node_id: each.peer for each in nodes}
         addresses.setdefault(*self._own)
         others = {other: address for other, address in addresses.items() if other != node and address}
-        return Joined(VERSION_MAX, self._cluster, node, others)
+        return Joined(VERSION_MAX, self._cluster, node, first_addresses(others))
+
+
+def first_addresses(addresses: Mapping[int, str]) -> dict[int, str]:
+    """Return as many addresses as fit in a JOINED. The catalogue supplies the rest."""
+    found, size_bytes = {}, 0
+    for node, address in list(addresses.items())[:NODES_MAX]:
+        size_bytes += len(address.encode()) + 9
+        if size_bytes <= ADDRESS_BYTES_MAX:
+            found[node] = address
+    return found

@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from node.metadata.identity import NodeIdentity
-from node.metadata.join import Address, ask_members
+from node.metadata.join import Address, ask_members, first_addresses
 from node.metadata.peer_addresses import PeerAddresses
 from plait.wire.addresses import join_address, split_address
 from plait.wire.errors import BadRequest
@@ -70,7 +70,7 @@ class AddressExchange:
                 raise Refusal("malformed", f"peer address {join.peer!r} is not HOST:PORT") from None
             self._addresses.announce({join.node: join.peer})
         current = {node: at for node, at in self._addresses.announced.items() if self._peers.is_up(node)}
-        return Joined(VERSION_MAX, join.cluster, join.node, current | self._own)
+        return Joined(VERSION_MAX, join.cluster, join.node, first_addresses(self._own | current))
 
 
 async def replace_initial_node(

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from msgspec.structs import astuple
-
 from cluster.catalogue.machine import ProducerBlock, Result, Value
 from cluster.catalogue.topics import Topic
 from cluster.model.nodes import Node
@@ -68,7 +66,7 @@ def _encode(result: Result) -> list[Any]:
         return [result.version, "error", error.code, error.message, error.details]
     match result.value:
         case Node() as node:
-            return [result.version, "node", *astuple(node)]
+            return [result.version, "node", *node.to_row()]
         case Topic(topic_id, kind, name, settings, groups, created_ms):
             values = settings_to_store(settings)
             return [result.version, "topic", topic_id, kind, name, values, list(groups), created_ms]

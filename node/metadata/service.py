@@ -23,6 +23,7 @@ from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import (
     AddNode,
+    AddShard,
     AllocateProducers,
     Bootstrap,
     ChangeNode,
@@ -187,12 +188,10 @@ class Metadata:
             self._tasks, "catalogue/ask", self.submit(replace(command, log_time_ms=self._clock.wall_ms()))
         )
 
-    async def add_node(self, join: Join) -> Node:
-        """Add a joining node to the catalogue, which assigns its id. Raises PlaitError."""
-        command = AddNode(
-            join.disk, join.name, join.peer, join.native, join.rack, join.features, self._clock.wall_ms()
-        )
-        node = await self.submit(command)
+    async def add_node(self, join: Join, shard: int = 0) -> Node:
+        """Add a joining host, or a shard of this one. The catalogue assigns its id. Raises PlaitError."""
+        fields = join.disk, join.name, join.peer, join.native, join.rack, join.features, self._clock.wall_ms()
+        node = await self.submit(AddShard(*fields, self.node_id, shard) if shard else AddNode(*fields))
         assert isinstance(node, Node)
         return node
 

@@ -61,6 +61,8 @@ class MetricsCollector:
         """Additional sources of metrics, such as gateways."""
         self.cluster_source: Callable[[Page], Awaitable[None]] | None = None
         """Adds cluster-wide metrics. Only the catalogue's leader reports them, so sums count them once."""
+        self.add_shards: Callable[[Page], Awaitable[Page]] | None = None
+        """Turns this process's metrics into those of its host, if that has several shards."""
         self._clock = environment.clock
         self._memory = environment.memory
         self.health = health
@@ -75,12 +77,18 @@ class MetricsCollector:
         async with self._lock:
             if self._page and self._page_ns > requested_ns - SCRAPE_INTERVAL_MS * 1_000_000:
                 return self._page
-            began_ns = self._clock.monotonic_ns()
-            page = Page()
-            await self._collect(page)
-            page.put(metrics.SCRAPE, (self._clock.monotonic_ns() - began_ns) / NS_PER_S)
+            page = await self.collect()
+            if self.add_shards is not None:
+                page = await self.add_shards(page)
             self._page, self._page_ns = page.encode(), self._clock.monotonic_ns()
             return self._page
+
+    async def collect(self) -> Page:
+        """Return this process's metrics."""
+        began_ns, page = self._clock.monotonic_ns(), Page()
+        await self._collect(page)
+        page.put(metrics.SCRAPE, (self._clock.monotonic_ns() - began_ns) / NS_PER_S)
+        return page
 
     async def _collect(self, page: Page) -> None:
         self._put_process(page)
@@ -111,6 +119,7 @@ class MetricsCollector:
         page.put(metrics.INFO, 1, metadata.cluster_id, str(metadata.node_id), __version__)
         page.put(metrics.INCARNATION, metadata.incarnation)
         page.put(metrics.NODES, len(metadata.catalogue.nodes()))
+        page.put(metrics.HOSTS, len(metadata.catalogue.hosts()))
         page.put(metrics.MEMORY_PERCENT, pressure.memory_percent)
         page.put(metrics.LOOP_LAG, node.watch.lag_ms / 1_000)
         page.put(metrics.LOOP_STALLS, node.watch.stalls)

@@ -5,6 +5,7 @@ They work before the node is open: a node that waits for a quorum is live, and r
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from plait.wire.addresses import join_address
@@ -32,6 +33,13 @@ class Health:
         self.metadata: Metadata | None = None
         self.catching_up = ""
         """Why the replicas have not caught up since startup. Empty once they have."""
+        self.of_shards: Callable[[], Awaitable[tuple[list[str], list[str]]]] | None = None
+        """Returns the liveness and readiness failures of the host's other shards."""
+
+    async def of_host(self) -> tuple[list[str], list[str]]:
+        """Return the liveness and readiness failures of this node and of the host's other shards."""
+        not_live, not_ready = await self.of_shards() if self.of_shards is not None else ([], [])
+        return self.liveness_failures() + not_live, self.readiness_failures() + not_ready
 
     def liveness_failures(self) -> list[str]:
         """Return the reasons why the process cannot continue. The list is empty if it is healthy."""

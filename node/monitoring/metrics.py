@@ -156,7 +156,9 @@ CLUSTER_AGE = Metric(
     "cluster_metrics_age_seconds", "gauge", "Cluster-wide: time since the cluster-wide metrics were collected."
 )
 
-NODES = Metric("nodes", "gauge", "Nodes registered in the cluster.")
+NODES = Metric("nodes", "gauge", "Nodes registered in the cluster, counting each shard.")
+HOSTS = Metric("hosts", "gauge", "Hosts in the cluster. Each runs one node, or several as shards.")
+SHARD_UP = Metric("shard_up", "gauge", "1 if this shard of the host reported its metrics.", ("shard",))
 PEERS = Metric("peers", "gauge", "Other nodes that this one has a link to.")
 PEER_UP = Metric("peer_up", "gauge", "1 if the peer is reachable.", ("peer",))
 PEER_FRAMES = Metric("peer_frames_sent_total", "counter", "Frames sent to other nodes.")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from typing import Literal
+from dataclasses import astuple, dataclass
+from typing import Any, Literal
 
 Kind = Literal["counter", "gauge"]
 PREFIX = "plait_"
@@ -34,6 +34,17 @@ class Page:
         """Set a sample. `labels` are values in the order of `metric.labels`."""
         assert len(labels) == len(metric.labels), f"{metric.name} has the labels {metric.labels}"
         self._values.setdefault(metric, {})[labels] = value
+
+    def to_rows(self) -> list[Any]:
+        """Return the metrics and their samples as plain values, for another process."""
+        return [[*astuple(metric), list(samples.items())] for metric, samples in self._values.items()]
+
+    def add_rows(self, rows: Iterable[Any], label: str, value: str) -> None:
+        """Add the result of `to_rows` with one more label, except for metrics that this page has without it."""
+        for name, kind, text, labels, samples in rows:
+            if Metric(name, kind, text, tuple(labels)) not in self._values:
+                found = self._values.setdefault(Metric(name, kind, text, (*labels, label)), {})
+                found.update({(*values, value): sample for values, sample in samples})
 
     def encode(self) -> bytes:
         """Encode all samples, sorted by metric name and labels."""

@@ -18,6 +18,8 @@ CRITICAL_SPACE_PERCENT = 37
 """The critical free-space threshold, as a percentage of the low threshold. Below it, only consuming and
 acknowledging continue.
 """
+SHARD_WAL_FILES = 3
+"""The free-space threshold leaves each shard of a host room for this many WAL files."""
 RELEASE_PERCENT = 50
 RELEASE_SAMPLES = 10
 """From this memory use on, freed memory, which counts as used, goes back to the system every so many samples."""
@@ -53,13 +55,16 @@ class ResourceMonitor:
         *,
         shares_space: bool = False,
         has_peers: Callable[[], bool] = lambda: False,
+        shards: int = 1,
     ) -> None:
         """The cluster settings supply the memory limit if `memory_bytes_max` is None, and the free-space threshold
         if `shares_space` is set. `on_storage` receives each disk sample before admission control does.
+        The host's `shards` share its memory and its disk.
         """
         self._cluster_settings = cluster_settings
         self._shares_space = shares_space
         self._has_peers = has_peers
+        self._shards = shards
         self._environment = environment
         self._store = store
         self._pressure = pressure
@@ -90,6 +95,7 @@ class ResourceMonitor:
         memory, pressure = self._environment.memory(), self._pressure
         cluster_settings = self._cluster_settings()
         limit = self._memory_bytes_max or memory.machine_bytes * cluster_settings.memory_percent // 100
+        limit //= self._shards
         pressure.input.memory_bytes_max = limit
         pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
         if (
@@ -101,8 +107,7 @@ class ResourceMonitor:
                 pressure.memory_percent >= 100 and self._samples % COLLECT_SAMPLES == 0
             )
         self._samples += 1
-        if self._shares_space:
-            self._store.set_space_thresholds(*space_thresholds(cluster_settings.min_free_bytes))
+        self._update_space_thresholds(cluster_settings)
         watchdog, now_ns = self._store.watchdog, self._environment.clock.monotonic_ns()
         watchdog.sample(now_ns, self._has_peers())
         storage = self._store.pressure
@@ -112,6 +117,14 @@ class ResourceMonitor:
             pressure.storage = storage
         self._leadership_log.report(now_ns)
         self._report_refusals(now_ns)
+
+    def _update_space_thresholds(self, cluster_settings: ClusterSettings) -> None:
+        own = self._store.settings
+        low_bytes = cluster_settings.min_free_bytes if self._shares_space else own.low_space_bytes
+        if self._shards > 1:
+            low_bytes = max(low_bytes, self._shards * SHARD_WAL_FILES * own.wal_file_bytes)
+        if self._shares_space or self._shards > 1:
+            self._store.set_space_thresholds(*space_thresholds(low_bytes))
 
     def _report_refusals(self, now_ns: int) -> None:
         """Log one line with the recently refused publishes, counted by reason."""

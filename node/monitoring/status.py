@@ -13,7 +13,10 @@ import trio
 
 from cluster.admission.limit_log import LimitLog
 from cluster.catalogue.machine import Catalogue
+from cluster.model.nodes import Node
+from node.metadata.host import other_hosts
 from node.monitoring.health import Health
+from node.monitoring.hosts import host_status
 from node.monitoring.partition_health import Leaderships, PartitionHealth, partition_name
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.raft_groups.registry import GroupRegistry
@@ -52,7 +55,10 @@ class StatusService:
         replicas: Replicas,
         store: Store,
         limits: LimitLog,
+        shared_native: str = "",
     ) -> None:
+        """`shared_native` is the client address of the host, if that has several shards."""
+        self._shared = {"native": shared_native} if shared_native else {}
         self._clock = environment.clock
         self._memory = environment.memory
         self._tasks = environment.tasks
@@ -71,7 +77,7 @@ class StatusService:
         peers.serve(CHANNEL, self._serve)
 
     async def cluster(self) -> dict[str, Any]:
-        """Return every node's catalogue entry, merged with the status that the node reports."""
+        """Return every host's catalogue entry, merged with the status that its nodes report."""
         own = self._groups.node_id
         nodes = self._catalogue.nodes()
         pending = {
@@ -90,28 +96,18 @@ class StatusService:
             except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
                 continue  # reported with `heard` false
         _shorten(reports)
-        up = [own, *self._peers.nodes_up()]
+        up = {own, *self._peers.nodes_up()}
+        hosts: dict[int, list[Node]] = {}
+        for node in nodes:
+            hosts.setdefault(node.host_id, []).append(node)
         partitions = await PartitionHealth(self._catalogue, up, led, self._groups.opened.get).summary(self._clock)
         return {
             **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
-            "asked_node": own,
+            "asked_node": self._catalogue.host_of(own),
             "has_majority": self._health.has_majority(),
-            "missing_nodes": [node.node_id for node in nodes if not self._peers.is_up(node.node_id)],
+            "missing_nodes": [host for host, shards in hosts.items() if up.isdisjoint(n.node_id for n in shards)],
             **partitions,
-            "nodes": [
-                {
-                    "node": node.node_id,
-                    "name": node.name,
-                    "native": node.native,
-                    "peer": node.peer,
-                    "rack": node.rack,
-                    "state": "dead" if node.dead else node.state,
-                    "incarnation": node.incarnation,
-                    "heard": node.node_id in reports,
-                    **reports.get(node.node_id, {}),
-                }
-                for node in nodes
-            ],
+            "nodes": [host_status(shards, reports) for shards in hosts.values()],
         }
 
     async def local(self) -> dict[str, Any]:
@@ -139,12 +135,13 @@ class StatusService:
             partitions.count(partition)
         self._led = led
         return {
+            **self._shared,
             "version": __version__,
             "stage": self._health.stage,
             "not_ready": self._health.readiness_failures(),
             "limits_reached": self._limits.recent(),
             "uptime_s": (now_ns - self._began_ns) // 1_000_000_000,
-            "hears": self._peers.nodes_up(),
+            "hears": other_hosts(self._catalogue, self._groups.node_id, self._peers.nodes_up()),
             "replicas": replicas.replicas,
             "leads": replicas.leaders,
             "fenced": replicas.fenced,

@@ -143,7 +143,9 @@ class Announcements(Actor):
             names = [
                 f"{node.node_id} ({node.name})"
                 for node in self._catalogue.nodes()
-                if self._has_started(node.node_id) and not self.address(node.node_id, listener)
+                if node.shard < node.shards
+                and self._has_started(node.node_id)
+                and not self.address(node.node_id, listener)
             ]
             if wait_ms := missing.update(names, now_ms):
                 self._schedule(wait_ms)

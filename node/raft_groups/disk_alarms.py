@@ -7,7 +7,7 @@ withdraws from replication (`Peers.set_withdrawn`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -36,10 +36,16 @@ class DiskAlarms:
     """Broadcasts this node's disk pressure and records that of its peers."""
 
     def __init__(
-        self, peers: Peers, pressure: NodePressure, changed: Callable[[], None], is_dead: Callable[[int], bool]
+        self,
+        peers: Peers,
+        pressure: NodePressure,
+        changed: Callable[[], None],
+        is_dead: Callable[[int], bool],
+        other_hosts: Callable[[Iterable[int]], list[int]] = list,
     ) -> None:
-        """`changed` is called when the disk pressure level of any node changes."""
+        """`changed` is called when any node's disk pressure changes. `other_hosts` keeps one node per host."""
         self._peers = peers
+        self._other_hosts = other_hosts
         self._pressure = pressure
         self._changed = changed
         self._is_dead = is_dead
@@ -78,7 +84,7 @@ class DiskAlarms:
                 self._report(node, now_ns, report)
 
     def _others_can_serve(self) -> bool:
-        """Return whether a majority of the nodes remains without this one. If not, withdrawing helps no client.
+        """Return whether a majority of the hosts remains without this one. If not, withdrawing helps no client.
 
         A node that is down and declared dead does not count, because its replicas move to the others.
         Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
@@ -87,7 +93,7 @@ class DiskAlarms:
         own, up = peers.identity.node_id, peers.nodes_up()
         members = [node for node in peers.nodes_known() if node in up or not self._is_dead(node)]
         others = [node for node in up if node not in peers.withdrawn or (peers.has_withdrawn and node > own)]
-        return 2 * len(others) > len(members) + 1
+        return 2 * len(self._other_hosts(others)) > len(self._other_hosts(members)) + 1
 
     def _forget_removed(self) -> None:
         known = self._peers.nodes_known()

@@ -88,11 +88,12 @@ class Survivor:
 class Recovery:
     """The state of the new cluster. `plan` builds it in memory, and `write` stores it."""
 
-    def __init__(self, survivors: Sequence[Survivor]) -> None:
-        """The new node takes the id of the first survivor. Raises BadRequest if their clusters differ."""
-        self._survivors = survivors
-        clusters = [each.identity.cluster if each.identity else None for each in survivors]
-        if len(survivors) > 1 and (None in clusters or len(set(clusters)) > 1):
+    def __init__(self, hosts: Sequence[Survivor], shards: Sequence[Survivor] = ()) -> None:
+        """The new node takes the id of the first host. Raises BadRequest if the directories' clusters differ."""
+        survivors = self._survivors = [*hosts, *(each for each in shards if each.identity or each.store.logs)]
+        known = [*hosts, *(each for each in shards if each.identity and hosts[0].identity)]
+        clusters = [each.identity.cluster if each.identity else None for each in known]
+        if len(set(clusters)) > 1 or (len(hosts) > 1 and None in clusters):
             raise BadRequest(f"only directories of one cluster can be merged, but these belong to {clusters}")
         self._logs: dict[int, SurvivingLog] = {}
         logs = [
@@ -119,11 +120,17 @@ class Recovery:
         old = self._survivors[0].identity
         await self._replay_catalogue(old.node_id if old else 1)
         catalogue = self._catalogue
-        node_id = old.node_id if old else catalogue.nodes()[0].node_id
+        present = [each.identity.node_id for each in self._survivors if each.identity]
+        node_id = old.node_id if old else catalogue.host_of((present or [catalogue.nodes()[0].node_id])[0])
         await self._replay_groups()
         orphans = await self._replay_orphans()
         unconfirmed = {group for group in self._partitions if self._may_lag(group)}
-        removed = [node.node_id for node in catalogue.nodes() if node.node_id != node_id]
+        removed = [node.node_id for node in catalogue.hosts() if node.node_id != node_id]
+        self._warnings += (
+            f"Shard {node.shard} of this node is missing."
+            for node in catalogue.shards_of(node_id)[1:]
+            if node.node_id not in present and node.incarnation
+        )
         self._warn_of_lag()
         if removed:
             self._warn_if_out_of_service(node_id)

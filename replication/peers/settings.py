@@ -28,7 +28,7 @@ class PeerSettings:
     """Time that a write may block before the connection is closed."""
     handshakes_max: int = 64
     """Maximum pending incoming handshakes. A further one evicts the oldest."""
-    peers_max: int = 256
+    peers_max: int = 1_024
     """Number of links at which unknown nodes are refused."""
     queue_messages: int = 65_536
     """Maximum Raft messages queued per peer. Further ones are dropped and their groups notified."""

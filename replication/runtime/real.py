@@ -10,18 +10,21 @@ import random
 import secrets
 import socket
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cache, partial
 from typing import Any, TypeVar, cast
 
 import trio
 
 from replication.runtime import portable
+from replication.runtime.cgroups import memory_limit_bytes
 from replication.runtime.environment import TIMER_S_MAX, Buffer, Clock, Environment, Memory, Stream
 from replication.runtime.poller import Poller
 from replication.runtime.sockets import PolledListener, PolledStream
 
 T = TypeVar("T")
+Reserved = Mapping[tuple[str, int], Sequence[socket.socket]]
+"""Sockets that a supervisor has bound with SO_REUSEPORT, by the address whose listener accepts on theirs."""
 LISTEN_BACKLOG_CONNECTIONS = 1024
 """Size of a listener's accept backlog in the kernel."""
 KEEPALIVE_IDLE_S = 30
@@ -192,11 +195,15 @@ class RealDisk:
 
 
 class RealNetwork:
-    def __init__(self, poller: Poller) -> None:
+    def __init__(self, poller: Poller, reserved: Reserved | None = None) -> None:
         self._poller = poller
+        self._reserved = reserved or {}
 
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[Stream]]:
-        listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
+        if (host, port) in self._reserved:
+            listeners = [_listen_beside(each) for each in self._reserved[host, port]]
+        else:
+            listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
         keepalive = portable.keepalive_options(KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX)
         for listener in listeners:  # accepted sockets inherit these options
             listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -212,6 +219,14 @@ class RealNetwork:
     def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:
         address = cast(PolledListener, listener).socket.getsockname()
         return str(address[0]), int(address[1])
+
+
+def _listen_beside(reservation: socket.socket) -> trio.SocketListener:
+    """Listen on the address of a bound socket. The kernel spreads connections over all that do so."""
+    listening = socket.create_server(
+        reservation.getsockname(), family=reservation.family, backlog=LISTEN_BACKLOG_CONNECTIONS, reuse_port=True
+    )
+    return trio.SocketListener(trio.socket.from_stdlib_socket(listening))
 
 
 class RealTasks:
@@ -251,35 +266,9 @@ def _machine_bytes() -> int:
     return min(physical_bytes, limit_bytes) if limit_bytes else physical_bytes
 
 
-def memory_limit_bytes(cgroup_file: str, tree: str) -> int:
-    """Return the lowest cgroup memory limit that applies to this process, or 0 if none is known.
-
-    `cgroup_file` lists the process's cgroups as `number:controllers:path`. `tree` is the cgroup mount, which in a
-    container is rooted at the container's cgroup. cgroup v2 has one hierarchy; v1 has one per controller.
-    """
-    limits = []
-    for line in _read_text(cgroup_file).splitlines():
-        _, controllers, path = line.split(":", 2)
-        if controllers not in ("", "memory"):
-            continue
-        folder = f"{tree}/{controllers}" if controllers else tree
-        name = "memory.limit_in_bytes" if controllers else "memory.max"
-        parts = [part for part in path.split("/") if part]
-        for depth in range(len(parts) + 1):
-            found = _read_text("/".join([folder, *parts[:depth], name])).strip()
-            limits += [int(found)] if found.isdigit() else []  # "max" means unlimited
-    return min(limits, default=0)
-
-
-def _read_text(path: str) -> str:
-    try:
-        with open(path) as file:
-            return file.read()
-    except OSError:  # the file is optional
-        return ""
-
-
-def real_environment(data_folder: str, nursery: trio.Nursery, *, dedicated: bool = False) -> Environment:
+def real_environment(
+    data_folder: str, nursery: trio.Nursery, *, dedicated: bool = False, reserved: Reserved | None = None
+) -> Environment:
     """Build the production environment. Raises OSError if `data_folder` cannot be created.
 
     `dedicated` says that the event loop runs nothing but this node.
@@ -289,7 +278,7 @@ def real_environment(data_folder: str, nursery: trio.Nursery, *, dedicated: bool
         clock=RealClock(),
         random=random.Random(secrets.randbits(256)),
         disk=RealDisk(data_folder),
-        network=RealNetwork(poller),
+        network=RealNetwork(poller, reserved),
         tasks=RealTasks(nursery, poller),
         turn=poller.turn,
         memory=real_memory,

@@ -88,7 +88,7 @@ class Store:
 
     def __init__(self, environment: Environment, settings: StorageSettings) -> None:
         self._environment = environment
-        self._settings = settings
+        self.settings = settings
         self._segment_files = SegmentFiles(environment)
         self._snapshot_files = SnapshotFiles(environment)
         self._quarantine = Quarantine(self._snapshot_files)
@@ -137,7 +137,7 @@ class Store:
 
     def _read_disk(self) -> RecoveredFiles:
         manifest = check_directory(self._environment.disk)
-        self._space = DiskSpace(self._environment.disk, self._settings)
+        self._space = DiskSpace(self._environment.disk, self.settings)
         self._space.poll()
         return read_disk(self._environment.disk, self._snapshot_files, self._segment_files, manifest)
 
@@ -152,7 +152,7 @@ class Store:
         )
 
     def _build(self, recovered: RecoveredFiles) -> None:
-        environment, settings = self._environment, self._settings
+        environment, settings = self._environment, self.settings
         self._wal = Wal(
             environment,
             settings,
@@ -261,7 +261,7 @@ class Store:
         if self._space.pressure != "none":
             return self._space.pressure
         waiting = sum(number not in self._recovered for number in self._flusher.full)
-        return "busy" if waiting > self._settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
+        return "busy" if waiting > self.settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""
@@ -378,7 +378,7 @@ class Store:
             await clock.sleep_ms(RECOVERY_FLUSH_DELAY_MS)
             self._flusher.trigger()
         while True:
-            await clock.sleep_ms(self._settings.janitor_interval_ms)
+            await clock.sleep_ms(self.settings.janitor_interval_ms)
             try:
                 await self._environment.tasks.offload("wal-files", self._space.poll)
                 await self._manifest.save()
@@ -406,8 +406,7 @@ class Store:
     def _many_recovered(self) -> bool:
         entries = sum(log.tail.entries for log in self._logs.values())
         return (
-            len(self._recovered) > self._settings.wal_files_waiting_max
-            or entries > self._settings.wal_file_entries
+            len(self._recovered) > self.settings.wal_files_waiting_max or entries > self.settings.wal_file_entries
         )
 
     def _with_data(self) -> list[GroupLog]:

@@ -6,7 +6,7 @@ import ast
 from collections.abc import Iterator
 
 REAL_ENVIRONMENT = tuple(
-    f"replication/runtime/{name}.py" for name in ("real", "portable", "poller", "sockets", "tls")
+    f"replication/runtime/{name}.py" for name in ("real", "portable", "cgroups", "poller", "sockets", "tls")
 )
 """The only server modules that may use the operating system directly."""
 

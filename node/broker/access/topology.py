@@ -89,13 +89,13 @@ class SessionTopology(GuardedService):
         check_topic_name(self._guard.key("configure", name))
         settings_from(kind, settings, self._broker.limits.max_record_bytes)
 
-    def active_nodes(self) -> list[int]:
-        """List the nodes that can take new replicas, whether or not they are up."""
+    def active_nodes(self) -> dict[int, int]:
+        """Return the host of each node that can take new replicas, whether or not it is up."""
         self._guard.require_login()
-        return [node.node_id for node in self._guard.catalogue.nodes() if node.state == "active"]
+        return {node.node_id: node.host_id for node in self._guard.catalogue.nodes() if node.state == "active"}
 
     def default_replicas(self) -> int:
-        return min(len(self.active_nodes()), self._guard.catalogue.settings.default_replicas)
+        return min(len(set(self.active_nodes().values())), self._guard.catalogue.settings.default_replicas)
 
     def endpoints(self, listener: str) -> list[Endpoint]:
         self._guard.require_login()

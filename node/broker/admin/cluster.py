@@ -29,10 +29,10 @@ class ClusterAdmin(BrokerService):
 
     @spawned("change node")
     async def change_node(self, node_id: int, state: str) -> None:
-        """Set a node's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""
+        """Set a host's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""
         if state == "leaving" and self._metadata.unreachable_nodes():
             await self._metadata.read_barrier()
-            self._check_removal(node_id)
+            self._check_removal(self._catalogue.host_of(node_id))
         await self._metadata.change_node(node_id, state)
 
     @spawned("settings")
@@ -50,15 +50,16 @@ class ClusterAdmin(BrokerService):
         return convert(self._catalogue.shared_settings.describe(), list[SettingInfo])
 
     def _check_removal(self, node_id: int) -> None:
-        """Raise InUse if a running node cannot leave while another is down."""
+        """Raise InUse if a running host cannot leave while another is down."""
         catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
         node = catalogue.node(node_id)
         if node is None or node.state == "leaving" or node_id in down:
             return
         plans = ReplicaPlans(catalogue, lambda each: each not in down, leaving=node_id)
         for group, assignment in catalogue.assignments.items():
-            if assignment.settled and plans.is_deferred(group, assignment) and node_id in assignment.nodes:
+            is_here = node_id in map(catalogue.host_of, assignment.nodes)
+            if assignment.settled and is_here and plans.is_deferred(group, assignment):
                 raise InUse(
                     f"{partition_name(catalogue, group)} needs its replica on node {node_id} while "
-                    f"{describe_down(down)}; nothing was changed: first start or remove the missing nodes"
+                    f"{describe_down(plans.down)}; nothing was changed: first start or remove the missing nodes"
                 )

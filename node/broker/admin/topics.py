@@ -203,7 +203,7 @@ class TopicAdmin(BrokerService):
 
     def _pair_warnings(self, topic: Topic) -> list[str]:
         catalogue = self._catalogue
-        if catalogue.replication_factor(topic.settings, len(catalogue.nodes())) != 2:
+        if catalogue.replication_factor(topic.settings, len(catalogue.hosts())) != 2:
             return []
         return ["with 2 replicas, a partition is unavailable when either node stops; use 3 to survive that"]
 

@@ -30,6 +30,15 @@ const NODE_COLUMNS = [
   { title: "Version", cell: (row) => text(row.version) },
 ];
 
+const describeShard = (shard) =>
+  `id ${shard.node}: ${shard.leaving ? "leaving, " : ""}${"leads" in shard ? `leads ${count(shard.leads)}` : "unreachable"}`;
+
+const SHARD_COLUMNS = [
+  NODE_COLUMNS[0],
+  { title: "Shards", number: true, cell: (row) => count(row.shards.length) },
+  { title: "Their node ids", cell: (row) => row.shards.map(describeShard).join("; ") },
+];
+
 const LAGGING_COLUMNS = [
   { title: "Partition", cell: (row) => row.partition },
   { title: "Replica", cell: (row) => `node ${row.node}` },
@@ -88,6 +97,7 @@ function Cluster({ status }) {
   const lagging = nodes.flatMap((node) =>
     (node.lagging ?? []).map((replica) => ({ ...replica, leader: node.node })),
   );
+  const sharded = nodes.filter((node) => node.shards);
   const behind = total("under_replicated");
   const isWhole = responding === nodes.length;
   const stats = [
@@ -112,6 +122,7 @@ function Cluster({ status }) {
     }
     <${Stats} items=${stats} />
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
+    ${sharded.length > 0 && html`<${Card} title="Shards"><${Table} columns=${SHARD_COLUMNS} rows=${sharded} /><//>`}
     ${status.unhealthy.length > 0 && html`<${Unhealthy} status=${status} />`}
     <${Card} title="Replicas that are not in sync">
       <${Table}

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import math
+import os
 from pathlib import Path
 
 import pytest
 
-from replication.runtime.real import memory_limit_bytes, real_memory
+from plait.shards.count import usable_cores
+from replication.runtime.cgroups import cpu_limit, memory_limit_bytes
+from replication.runtime.real import real_memory
 
 GIB = 1 << 30
 
@@ -42,3 +46,21 @@ def test_no_limit_without_system_information() -> None:
 def test_process_usage_is_within_the_limit() -> None:
     memory = real_memory()
     assert 0 < memory.used_bytes < memory.machine_bytes
+
+
+@pytest.mark.parametrize(
+    ("own", "files", "cores"),
+    [
+        ("0::/a/b", {"a/cpu.max": "250000 100000", "a/b/cpu.max": "max 100000"}, 2.5),
+        ("3:cpu,cpuacct:/a", {"cpu/a/cpu.cfs_quota_us": "50000", "cpu/a/cpu.cfs_period_us": "100000"}, 0.5),
+        ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, math.inf),
+        ("3:cpuset:/a", {}, math.inf),
+    ],
+)
+def test_cpu_limit_is_the_lowest_quota_and_bounds_the_automatic_shards(tmp_path, monkeypatch, own, files, cores):
+    for name, text in {"../own": own, **files}.items():
+        (path := Path(os.path.normpath(tmp_path / "tree" / name))).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text + "\n")
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: range(8))
+    assert cpu_limit(str(tmp_path / "own"), str(tmp_path / "tree")) == cores
+    assert usable_cores(str(tmp_path / "own"), str(tmp_path / "tree")) == {2.5: 2, 0.5: 1, math.inf: 8}[cores]

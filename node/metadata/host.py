@@ -1,0 +1,58 @@
+"""This node's place on its host, which may run several nodes as shards."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+from cluster.catalogue.machine import Catalogue
+from cluster.model.commands import SetShards
+from cluster.model.features import LEVEL_7
+from node.metadata.service import JOIN_RETRY_MS, Metadata
+from plait.wire.errors import BadRequest, PlaitError
+from replication.runtime.environment import Clock
+
+
+class Shard(Struct, frozen=True):
+    number: int = 0
+    """Shard 0 bootstraps or joins the cluster. The others join through it."""
+    count: int = 1
+    """How many shards the host should have. Those with higher numbers hand over their replicas and leave."""
+    siblings: tuple[int, ...] = ()
+    """The node ids of the host's other shards, as their data directories show."""
+    native: str = ""
+    """The client address that the host's shards share."""
+
+
+async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None:
+    """Record the host's shard count, if this is its first shard and the count has changed. Raises BadRequest."""
+    own = metadata.catalogue.node(metadata.node_id)
+    if own is None:
+        return
+    if own.shard != shard.number:
+        raise BadRequest(
+            f"this is the data directory of shard {own.shard} of host {own.host_id}, not of shard {shard.number}; "
+            "pass the host's directory to --data, and do not rename what is inside"
+        )
+    while not own.shard and own.shards != shard.count:
+        if metadata.catalogue.features < LEVEL_7:
+            raise BadRequest(
+                f"--shards {shard.count} needs this version on every node; start without it and finish the upgrade"
+            )
+        try:
+            await metadata.submit(SetShards(own.node_id, shard.count, clock.wall_ms()))
+            return
+        except PlaitError as error:
+            if not error.retriable:
+                raise
+            await clock.sleep_ms(JOIN_RETRY_MS)
+
+
+def other_hosts(catalogue: Catalogue, own: int, nodes: Iterable[int]) -> list[int]:
+    """Return the first of `nodes` on each host but that of node `own`. Shards share a clock and a disk."""
+    found: dict[int, int] = {}
+    for node in nodes:
+        found.setdefault(catalogue.host_of(node), node)
+    found.pop(catalogue.host_of(own), None)
+    return list(found.values())
