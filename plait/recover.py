@@ -21,6 +21,8 @@ import trio
 
 from plait.config import exit_codes
 from plait.serve import use_server_packages
+from plait.shards.count import FOLDER as SHARDS
+from plait.shards.count import shard_folder, stored_shards
 from plait.wire.errors import PlaitError
 
 if TYPE_CHECKING:
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 
 STAGING = "recovery.tmp"
 ARCHIVE = "before-recovery-{}"
-EXCHANGED = ("node.a", "node.b", "manifest", "life", "wal", "snapshots", "segments")
+EXCHANGED = ("node.a", "node.b", "manifest", "life", "wal", "snapshots", "segments", SHARDS)
 SPARE_BYTES = 64 << 20
 """Free space required in addition to the messages, for snapshots and the first WAL files."""
 
@@ -67,19 +69,23 @@ def recover(
     from replication.machine.interface import NewerVersion
     from replication.storage.damage import StorageFailed
 
-    folders = [data, *merged]
-    for number, folder in enumerate(folders):
-        if folder.resolve() in (each.resolve() for each in folders[:number]):
+    hosts = [data, *merged]
+    for number, folder in enumerate(hosts):
+        if folder.resolve() in (each.resolve() for each in hosts[:number]):
             raise RecoveryFailed(f"{folder} was given twice; --merge takes the directories of other survivors")
+        if folder.resolve().parent.name == SHARDS and (folder.resolve().parents[1] / "wal").exists():
+            raise RecoveryFailed(f"{folder} belongs to one shard; pass the host's directory, which includes it")
     try:
         with ExitStack() as locks:
-            disk, *_ = [_lock(folder, locks) for folder in folders]
+            shards = [Path(shard_folder(str(each), n)) for each in hosts for n in stored_shards(str(each))]
+            shards = [folder for folder in shards if (folder / "wal").exists()]
+            disk, *_ = [_lock(folder, locks) for folder in (*hosts, *shards)]
             if (archive := _interrupted(data)) is not None:
                 if dry_run:
                     raise RecoveryFailed(f"a recovery of {data} was interrupted; finish it without --dry-run")
                 _exchange(disk, archive)
                 return Outcome(archive=data / archive)
-            return trio.run(_recover, disk, folders, dry_run, confirm, progress, check_peers)
+            return trio.run(_recover, disk, hosts, shards, dry_run, confirm, progress, check_peers)
     except (OSError, PlaitError, StorageFailed, NewerVersion, BaseExceptionGroup) as error:
         cause = next(exit_codes.leaf_exceptions(error))
         if isinstance(cause, OSError | PlaitError | StorageFailed | NewerVersion):
@@ -105,7 +111,8 @@ def _lock(folder: Path, locks: ExitStack) -> RealDisk:
 
 async def _recover(
     disk: RealDisk,
-    folders: Sequence[Path],
+    hosts: Sequence[Path],
+    shards: Sequence[Path],
     dry_run: bool,
     confirm: Callable[[Report], bool],
     progress: Progress,
@@ -114,11 +121,11 @@ async def _recover(
     from node.recovery.rebuild import Recovery, Survivor
     from replication.runtime.real import real_environment
 
-    data = folders[0]
+    data = hosts[0]
     async with trio.open_nursery() as nursery:
-        environments = [real_environment(str(folder), nursery) for folder in folders]
+        environments = [real_environment(str(folder), nursery) for folder in (*hosts, *shards)]
         survivors = [Survivor.read(environment) for environment in environments]
-        recovery = Recovery(survivors)
+        recovery = Recovery(survivors[: len(hosts)], survivors[len(hosts) :])
         report = await recovery.plan(environments[0])
         outcome = Outcome(report, needed=bool(report.removed_nodes or report.damage or report.warnings))
         if outcome.needed and check_peers:
@@ -131,6 +138,8 @@ async def _recover(
             try:
                 with progress(report.size_bytes) as on_copied:
                     await recovery.write(real_environment(str(data / STAGING), nursery), on_copied)
+                if (data / SHARDS).exists():  # the new node holds all their data, so they move to the archive
+                    (data / STAGING / SHARDS).mkdir()
             except BaseException:
                 shutil.rmtree(data / STAGING, ignore_errors=True)
                 raise

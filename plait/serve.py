@@ -1,7 +1,8 @@
 """Startup and graceful shutdown of the broker process.
 
 Startup configures the process, starts HTTP, opens the node, starts the gateways and writes the ready file.
-Shutdown transfers leaderships, then stops the gateways, the node and HTTP.
+Shutdown transfers leaderships, then stops the gateways, the node and HTTP. With several shards, each runs these
+steps in a process of its own (plait/shards/).
 
 The server packages are in plait/_server when installed and in the repository root in a checkout. Only the broker
 process adds that directory to `sys.path`.
@@ -15,37 +16,34 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from plait.config import exit_codes
-from plait.config.admin_password import admin_password_hash
-from plait.config.certificates import Certificate, client_certificate, peer_certificate
-from plait.config.descriptors import (
-    DescriptorBudget,
-    descriptor_budget,
-    descriptors_needed,
-    raise_descriptor_limit,
+from plait.config.descriptors import DescriptorBudget, descriptors_needed, raise_descriptor_limit
+from plait.config.ready import Ready, print_banner, remove_ready_file, write_ready_file
+from plait.config.settings import Settings, SettingsError, unknown_variables
+from plait.config.startup import (
+    GATEWAY_RECORD_BYTES,
+    HTTP,
+    LISTENERS,
+    Address,
+    StartupPlan,
+    check_authentication,
+    plan_startup,
 )
-from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
-from plait.config.secret import cluster_secret
-from plait.config.settings import (
-    Settings,
-    SettingsError,
-    http_address,
-    parse_address,
-    parse_nodes,
-    unknown_variables,
-)
-from plait.wire.addresses import PORT_MAX, join_address
+from plait.shards.count import joined_shards, shard_count
+from plait.wire.addresses import join_address
 
 if TYPE_CHECKING:
     from gateways.common.listener import Listener
     from gateways.http.routes import HttpRoutes
+    from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import Health
     from node.node import Node, NodeSettings
+    from plait.shards.link import SupervisorLink
     from replication.runtime.environment import Environment
 
 PROFILE_VARIABLE = "PLAIT_PROFILE"
@@ -63,235 +61,74 @@ M_MMAP_THRESHOLD = -3
 """glibc's parameter numbers for mallopt(3)."""
 
 
-WILDCARD_HOSTS = ("0.0.0.0", "::")
-"""Wildcard hosts, which can be bound but not advertised."""
-
-KAFKA_PORT = 9092
-AMQP_PORT = 5672
-SQS_PORT = 9324
-REDIS_PORT = 6379
-GATEWAY_RECORD_BYTES = 17 << 20
-"""The default record size limit with another protocol: RabbitMQ's 16 MiB for the body, and room for properties."""
-
-Address = tuple[str, int]
-HTTP = "http"
-LISTENERS = (HTTP, "native", "amqp", "kafka", "kafka_internal", "sqs", "redis")
-"""Values of `OSError.filename` that attribute a bind error to a listener."""
-
-
-@dataclass(frozen=True, slots=True)
-class Addresses:
-    """This node's listen and advertised addresses, and the peers it bootstraps with or joins."""
-
-    native: Address
-    native_advertised: Address | None
-    """None if the node listens on a wildcard host and no advertised address is set."""
-    peer: Address
-    peer_advertised: Address | None
-    http: Address | None
-    """None if the HTTP listener is disabled."""
-    standalone: bool
-    """True without --initial and --join. Failing to bind the default peer or HTTP port is then not fatal."""
-    initial: Mapping[int, Address] | None
-    """Peer addresses of the bootstrap nodes, by node ID."""
-    node_id: int
-    join: Sequence[Address]
-    amqp: Address | None = None
-    kafka: Mapping[str, tuple[Address, Address]] = field(default_factory=dict)
-    """The listen and advertised address of each Kafka listener. An advertised port of 0 means the bound port."""
-    sqs: Address | None = None
-    redis: Address | None = None
-
-    @property
-    def clients(self) -> dict[str, Address]:
-        """The listen address of each enabled client protocol."""
-        listeners = {"native": self.native, "amqp": self.amqp, "sqs": self.sqs, "redis": self.redis}
-        listeners |= {name: at for name, (at, _) in self.kafka.items()}
-        return {protocol: address for protocol, address in listeners.items() if address}
-
-
-@dataclass(frozen=True, slots=True)
-class StartupPlan:
-    addresses: Addresses
-    secret: bytes = field(repr=False)
-    """The cluster secret. If empty, peers are not authenticated."""
-    warnings: Sequence[str]
-    """One warning for each exposed, unauthenticated listener."""
-    descriptors: DescriptorBudget
-    client_certificate: Certificate | None
-    peer_certificate: Certificate | None
-    admin_hash: str = field(default="", repr=False)
-
-
 def serve(settings: Settings) -> int:
     """Run a broker until it gets SIGTERM or SIGINT. Returns the process's exit code."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # with TLS, it later reloads the certificates
     raise_descriptor_limit()
+    use_server_packages()
     try:
-        plan = plan_startup(settings)
+        plan, count = plan_startup(settings), shard_count(settings)
     except SettingsError as error:
         for name, hint in unknown_variables(os.environ).items():  # a misspelled variable may be the cause
             exit_codes.print_error(f"warning: unknown variable {name} is ignored; {hint}")
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
     gc.disable()  # imports create many objects but no garbage
-    use_server_packages()
     _set_up_allocator()
-    profile = os.environ.get(PROFILE_VARIABLE, "")
-    return _run_profiled(settings, plan, profile) if profile else _run(settings, plan)
+    _start_logging(settings, plan)
+    if count > 1 or joined_shards(settings.data):
+        return _report_errors(settings, partial(_supervise, settings, plan, count))
+    return _run(settings, plan)
 
 
-def plan_startup(settings: Settings) -> StartupPlan:
-    """Validate the settings before anything starts. Raises SettingsError."""
-    addresses, secret = find_addresses(settings), cluster_secret(settings)
-    _check_distinct(addresses)
-    client, peer = client_certificate(settings), peer_certificate(settings)
-    peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
-    tls = client is not None
-    # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
-    authenticated = tls or bool(settings.admin_password_file)
-    listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.clients.items()]
-    listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
-    if addresses.http is not None:
-        listeners.append(http_listener(addresses.http, tls, settings.console))
-    warnings = check_exposure(listeners, settings.insecure, resolve_host)
-    return StartupPlan(
-        addresses, secret, warnings, descriptor_budget(), client, peer, admin_password_hash(settings)
-    )
-
-
-def _check_distinct(addresses: Addresses) -> None:
-    """Raise SettingsError if two client listeners, or one and the HTTP listener, have the same address."""
-    owners: dict[Address, str] = {}
-    for name, address in {**addresses.clients, HTTP: addresses.http}.items():
-        if address is not None and address[1] and (other := owners.setdefault(address, name)) != name:
-            flags = " and ".join(f"--{each.replace('_', '-')}" for each in (other, name))
-            raise SettingsError(f"{flags} both use {join_address(*address)}; give one of them another address")
-
-
-def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
-    """Finish the exposure check of a client port with TLS, before it opens. Raises SettingsError."""
-    import structlog
-
-    if plan.client_certificate is not None:
-        authenticated = has_users or (bool(settings.tls_client_ca) and settings.tls_client_auth != "optional")
-        clients = plan.addresses.clients.items()
-        listeners = [native_listener(address, True, authenticated, name) for name, address in clients]
-        for warning in check_exposure(listeners, settings.insecure, resolve_host):
-            structlog.get_logger("plait.serve").warning("not guarded", why=warning)
-
-
-def find_addresses(settings: Settings) -> Addresses:
-    """Parse the address settings and fill in defaults. Raises SettingsError."""
-    native = _parse_address("native", settings.native)
-    native_advertised = _advertised_address("advertise_native", settings.advertise_native, native)
-    peer = _parse_address("peer", settings.peer) if settings.peer else _default_peer_address(native)
-    peer_advertised = _advertised_address("advertise_peer", settings.advertise_peer, peer)
-    initial = _parse_nodes("initial", settings.initial)
-    join = _parse_nodes("join", settings.join)
-    if initial and join:
-        raise SettingsError(
-            "settings initial and join are both set; use initial to bootstrap a cluster or join to enter one"
-        )
-    if (initial or join) and (peer_advertised is None or peer_advertised[1] == 0):
-        raise SettingsError("setting advertise_peer: required; give the HOST:PORT that other nodes can connect to")
-    if initial and peer_advertised not in initial:
-        initial, join = [], initial
-    return Addresses(
-        native,
-        native_advertised,
-        peer,
-        peer_advertised,
-        _http(settings.http, native),
-        not initial and not join,
-        dict(enumerate(initial, start=1)) if initial else None,
-        initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
-        join,
-        _protocol_address("amqp", settings.amqp, (native[0], AMQP_PORT) if settings.all_protocols else None),
-        _kafka_addresses(
-            settings, native[0], peer_advertised if initial or join or settings.advertise_peer else None
-        ),
-        _protocol_address("sqs", settings.sqs, (native[0], SQS_PORT) if settings.all_protocols else None),
-        _protocol_address("redis", settings.redis, (native[0], REDIS_PORT) if settings.all_protocols else None),
-    )
-
-
-def _kafka_addresses(
-    settings: Settings, native_host: str, peer: Address | None
-) -> dict[str, tuple[Address, Address]]:
-    """Parse the Kafka listeners. One on a wildcard host advertises the host of `peer`, or the machine's name."""
-    usual = (native_host, KAFKA_PORT) if settings.all_protocols else None
-    found = {}
-    for name, text, default, advertise in (
-        ("kafka", settings.kafka, usual, settings.advertise_kafka),
-        ("kafka_internal", settings.kafka_internal, None, ""),
-    ):
-        if listen := _protocol_address(name, text, default):
-            advertised = _advertised_address("advertise_kafka", advertise, listen)
-            found[name] = (listen, advertised or (peer[0] if peer else os.uname().nodename, 0))
-    return found
-
-
-def _protocol_address(setting: str, text: str, default: Address | None) -> Address | None:
-    if text == "off":
-        return None
-    return _parse_address(setting, text) if text else default
-
-
-def _parse_address(setting: str, text: str) -> Address:
-    try:
-        return parse_address(text)
-    except SettingsError as error:
-        raise SettingsError(f"setting {setting}: {error}") from None
-
-
-def _http(text: str, native: Address) -> Address | None:
-    try:
-        return http_address(text, native)
-    except SettingsError as error:
-        raise SettingsError(f"setting http: {error}") from None
-
-
-def _parse_nodes(setting: str, text: str) -> list[Address]:
-    try:
-        return parse_nodes(text) if text else []
-    except SettingsError as error:
-        raise SettingsError(f"setting {setting}: {error}") from None
-
-
-def _advertised_address(setting: str, text: str, listen: Address) -> Address | None:
-    if text:
-        host, port = _parse_address(setting, text)
-        if host in WILDCARD_HOSTS or port == 0:
-            raise SettingsError(f"setting {setting}: cannot advertise {text}; give a reachable host and port")
-        return host, port
-    return None if listen[0] in WILDCARD_HOSTS else listen
-
-
-def _default_peer_address(native: Address) -> Address:
-    """Return the default peer address: the native host and the next port."""
-    host, port = native
-    return host, port + 1 if 0 < port < PORT_MAX else 0
-
-
-def _run(settings: Settings, plan: StartupPlan) -> int:
+def _start_logging(settings: Settings, plan: StartupPlan) -> None:
     # structlog imports rich for coloured tracebacks, which are unused here and cost 45 ms at startup.
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None blocks the import
     import structlog
-    import trio
 
     from plait.config import logging
-    from plait.wire.errors import PlaitError
-    from replication.storage.damage import StorageFailed, StorageLocked
 
-    expected = (OSError, PlaitError, SettingsError, StorageFailed, StorageLocked)
     logging.configure(settings.log.format, settings.log.level)
     for name, hint in unknown_variables(os.environ).items():
         structlog.get_logger("plait.serve").warning("unknown variable ignored", variable=name, fix=hint)
     for warning in plan.warnings:
         structlog.get_logger("plait.serve").warning("not guarded", why=warning)
+
+
+def _supervise(settings: Settings, plan: StartupPlan, count: int) -> int:
+    from importlib import import_module
+
+    from plait.shards.supervisor import Supervisor
+
+    supervisor = Supervisor(settings, plan, count, _run)
+    protocols = {name.removesuffix("_internal") for name in plan.addresses.clients}
+    for module in ("node.node", *(f"gateways.{protocol}.server" for protocol in sorted(protocols))):
+        import_module(module)  # once, instead of in each shard
+    return supervisor.run()
+
+
+def _run(settings: Settings, plan: StartupPlan, link: SupervisorLink | None = None) -> int:
+    """Run the broker, or one of its shards, and return the exit code."""
+    import trio
+
+    from plait.config import logging
+
+    profile = os.environ.get(PROFILE_VARIABLE, "")
+    if link is not None:
+        logging.configure(settings.log.format, settings.log.level, link.shard.number)
+        profile = profile and f"{profile}.{link.shard.number}"
+    work = partial(_report_errors, settings, partial(trio.run, _serve, settings, plan, link))
+    return _run_profiled(work, profile) if profile else work()
+
+
+def _report_errors(settings: Settings, work: Callable[[], int | None]) -> int:
+    """Return the exit code of `work`, and print an expected error as one line."""
+    from plait.wire.errors import PlaitError
+    from replication.storage.damage import StorageFailed, StorageLocked
+
+    expected = (OSError, PlaitError, SettingsError, StorageFailed, StorageLocked)
     try:
-        trio.run(_serve, settings, plan)
+        return work() or exit_codes.DONE
     except KeyboardInterrupt:  # interrupted before the event loop started
         return exit_codes.INTERRUPTED
     except (*expected, BaseExceptionGroup) as error:
@@ -307,10 +144,9 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
         return exit_codes.FAILED
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a late SIGTERM must not change the exit code
-    return exit_codes.DONE
 
 
-async def _serve(settings: Settings, plan: StartupPlan) -> None:
+async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | None) -> None:
     import trio
 
     from gateways.common import metrics as client_metrics
@@ -331,10 +167,13 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
     from replication.runtime.real import real_environment
 
     health = Health()
-    _remove_ready_file(settings)
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+    if link is None:
+        remove_ready_file(settings)
+    with trio.open_signal_receiver(signal.SIGTERM, *([] if link else [signal.SIGINT])) as signals:
         async with trio.open_nursery() as nursery:
-            environment = real_environment(settings.data, nursery, dedicated=True)
+            environment = real_environment(
+                settings.data, nursery, dedicated=True, reserved=link.reserved if link else None
+            )
             environment = replace(environment, clock=ClusterClock(environment.clock))  # for the gateways too
             metrics = MetricsCollector(environment, health)
             tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
@@ -346,7 +185,9 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             http = await _open_http(tls.for_clients("http"), settings, plan, routes)
             peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
             waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
-            node = await _open_node(peer_environment, node_settings(settings, plan), health, signals, waiting)
+            own = node_settings(settings, plan)
+            own = replace(own, shard=link.shard) if link else own
+            node = await _open_node(peer_environment, own, health, signals, waiting)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
@@ -414,20 +255,42 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             _enable_gc()
             routes.broker = node.broker
             console = http and routes.console_url("https" if has_tls else "http", http)
-            _announce(settings, node, listening | {"http": http}, console)
+            ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)
+            if link is None:
+                write_ready_file(settings, ready)
+                print_banner(settings, ready)
+            else:
+                _join_host(link, ready, node, metrics, environment)
             await _run_until_signal(signals, node.removed.wait)
             health.stage = STOPPING
             nursery.start_soon(_force_exit_on_sigint, signals)
-            _remove_ready_file(settings)
+            if link is None:
+                remove_ready_file(settings)
             await node.hand_over()
             routes.broker = None
             async with trio.open_nursery() as stopping:
                 for each in gateways:
                     stopping.start_soon(each.stop)
+            if link is not None:
+                await link.wait_for_siblings(is_removed=node.removed.is_set())
             await node.close()
             nursery.cancel_scope.cancel()
     if node is not None and node.replaced:
         raise AlreadyExists(node.replaced)
+
+
+def _join_host(
+    link: SupervisorLink, ready: Ready, node: Node, metrics: MetricsCollector, environment: Environment
+) -> None:
+    """Report this shard's start. The first shard then reports on all of them."""
+    from node.monitoring.hosts import HostMonitor
+    from plait.shards.link import Started
+
+    monitor = HostMonitor(metrics, node.broker.siblings, environment.tasks)
+    if link.shard.number == 0:
+        metrics.add_shards, node.health.of_shards = monitor.add_shards, monitor.failures
+        environment.tasks.spawn("removed shards", link.report_removals, node.metadata)
+    link.send(Started(ready))
 
 
 async def _listen(gateway: Listener, plan: StartupPlan) -> str:
@@ -521,8 +384,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     from replication.storage.settings import StorageSettings
 
     addresses = plan.addresses
-    has_gateway = addresses.amqp or addresses.kafka or addresses.sqs or addresses.redis
-    record_bytes = settings.max_record_bytes or (GATEWAY_RECORD_BYTES if has_gateway else MAX_RECORD_BYTES)
+    record_bytes = settings.max_record_bytes or (GATEWAY_RECORD_BYTES if plan.has_gateway else MAX_RECORD_BYTES)
     storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
     if settings.storage.min_free_bytes is not None:
         low, critical = space_thresholds(settings.storage.min_free_bytes)
@@ -538,7 +400,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         initial=addresses.initial,
         join=addresses.join,
         peer_listen=addresses.peer,
-        peer_optional=addresses.standalone and not settings.peer,
+        peer_optional=addresses.peer_optional,
         peer=_with_fixed_port(addresses.peer_advertised),
         native=_with_fixed_port(addresses.native_advertised),
         rack=settings.rack,
@@ -551,50 +413,6 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
 
 def _with_fixed_port(address: Address | None) -> Address | None:
     return address if address is not None and address[1] else None
-
-
-def _announce(settings: Settings, node: Node, addresses: Mapping[str, str], console: str) -> None:
-    """Write the bound addresses to --ready-file, if set, and print the startup banner."""
-    import msgspec
-    import structlog
-
-    from plait.version import __version__
-    from plait.wire.batch import checks
-
-    build = "compiled" if checks.IS_COMPILED else "pure Python"
-    data = os.path.abspath(settings.data)
-    cluster_id, node_id = node.broker.cluster_id, node.broker.node_id
-    if settings.ready_file:
-        ready_info = {
-            "pid": os.getpid(),
-            **addresses,
-            "cluster_id": cluster_id,
-            "node_id": node_id,
-            "data": data,
-            "build": build,
-        }
-        temp_path = f"{settings.ready_file}.{os.getpid()}.tmp"
-        with open(temp_path, "wb") as file:
-            file.write(msgspec.json.encode(ready_info))
-        os.replace(temp_path, settings.ready_file)  # atomic, so readers never see a partial file
-    if settings.log.format == "console":
-        lines = "".join(f"  {name:7} {address or 'none'}\n" for name, address in addresses.items())
-        lines += f"  console {console}\n" if console else ""
-        print(
-            f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
-            f"{lines}  data    {data}\n  build   {build}\n"
-            "Stop it with Ctrl-C.",
-            file=sys.stderr,
-            flush=True,
-        )
-    else:
-        structlog.get_logger("plait.serve").info("started", version=__version__, build=build, console=console)
-
-
-def _remove_ready_file(settings: Settings) -> None:
-    if settings.ready_file:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(settings.ready_file)
 
 
 def _enable_gc() -> None:
@@ -634,12 +452,12 @@ def _connection_limit(settings: Settings, descriptors: DescriptorBudget) -> int:
     return min(descriptors.clients, settings.connections_max)
 
 
-def _run_profiled(settings: Settings, plan: StartupPlan, file: str) -> int:
+def _run_profiled(work: Callable[[], int], file: str) -> int:
     import cProfile
 
     profile = cProfile.Profile()
     try:
-        return profile.runcall(_run, settings, plan)
+        return profile.runcall(work)
     finally:
         profile.dump_stats(file)
 

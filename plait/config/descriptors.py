@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 RESERVED_FILES = 112
 """Descriptors kept for storage (cached segments, WAL, snapshots) and the process (listeners, event loop)."""
-PEER_CONNECTIONS_MAX = 128
+PEER_CONNECTIONS_MAX = 1_024
 """Descriptors reserved for connections to other nodes (two each), capped at 1/8 of the process's limit."""
 TRANSIENT_CONNECTIONS_MAX = 64
 """Cap on each kind of short-lived connection: HTTP, handshakes with other nodes, and clients being refused."""

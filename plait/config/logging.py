@@ -66,8 +66,8 @@ def set_node(node_id: int) -> None:
     _node["node_id"] = node_id
 
 
-def configure(log_format: str, level: str) -> None:
-    """Configure structlog with a format ("console" or "json") and a minimum level."""
+def configure(log_format: str, level: str, shard: int | None = None) -> None:
+    """Configure structlog with a format ("console" or "json") and a minimum level. Each line names the shard."""
     limiter = RateLimiter()
 
     def rate_limit(_: Any, method: str, event: Event) -> Event:
@@ -81,6 +81,8 @@ def configure(log_format: str, level: str) -> None:
         return event
 
     processors: list[Any] = [rate_limit, structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")]
+    if shard is not None:
+        processors.append(lambda _, method, event: {**event, "shard": shard})
     if log_format == "json":
         processors += [_json_fields, structlog.processors.format_exc_info, _json_line]
     else:

@@ -37,6 +37,8 @@ OFF = "off"
 HTTP_ABOVE_NATIVE = 2
 """Offset of the default HTTP port from the native port."""
 
+SHARDS_MAX = 64
+
 CHOICE_ALIASES = {"warn": "warning"}
 
 
@@ -160,6 +162,24 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     data: Annotated[str, Meta(description="Data directory, created if missing", extra={"shape": "DIR"})] = (
         "./plait-data"
     )
+    shards: Annotated[
+        Annotated[int, Meta(ge=1, le=SHARDS_MAX)] | Literal["auto"],
+        Meta(
+            description="Broker processes on this host, each of which uses one core; auto starts one per core",
+            extra={"shape": "N|auto"},
+        ),
+    ] = 1
+    shard_port_offset: Annotated[
+        int,
+        Meta(
+            ge=0,
+            le=30_000,
+            description=(
+                "Shard K also listens on the native and Kafka ports + this + K, and on the peer port + twice "
+                "this + K; 0 picks free ports"
+            ),
+        ),
+    ] = 1_000
     ready_file: Annotated[
         str,
         Meta(
@@ -410,6 +430,8 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
 
 def _choices(hint: Any) -> tuple[str, ...]:
     inner = get_args(hint)[0] if get_origin(hint) is Annotated else hint
+    if any(get_origin(each) is Annotated for each in get_args(inner)):  # a number or a word
+        return ()
     literals = (each for each in (inner, *get_args(inner)) if get_origin(each) is Literal)  # may be optional
     return get_args(next(literals, None))
 
@@ -543,6 +565,10 @@ def _parse_text(field: Field, text: str) -> object:
         if not seconds.is_integer():
             raise ValueError("expected a whole number of seconds")
         return seconds
+    if field.key == "shards":
+        if word != "auto" and not (word.isdecimal() and 1 <= int(word) <= SHARDS_MAX):
+            raise ValueError(f"expected auto or a number from 1 to {SHARDS_MAX}")
+        return word if word == "auto" else int(word)
     if field.is_switch:
         return BOOLEANS.get(word, text)
     return CHOICE_ALIASES.get(word, word) if field.choices else text

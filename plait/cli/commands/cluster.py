@@ -37,6 +37,9 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
     title = f"cluster {found['cluster_id']}, catalogue {leader}"
     print_table([_node_row(node) for node in nodes], COLUMNS, title)
+    for node in nodes:
+        if shards := node.get("shards"):
+            print_line(f"node {node['node']} has {len(shards)} shards: {', '.join(map(_describe_shard, shards))}")
     lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
     if lagging:
         print()
@@ -140,6 +143,11 @@ def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:
         "uptime": _format_uptime(node.get("uptime_s")),
         "version": node.get("version"),
     }
+
+
+def _describe_shard(shard: Mapping[str, Any]) -> str:
+    state = f"leads {shard['leads']:,}" if "leads" in shard else "unreachable"
+    return f"id {shard['node']} ({'leaving, ' if shard.get('leaving') else ''}{state})"
 
 
 def _lag_row(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:

@@ -70,6 +70,9 @@ async def _set_state(
     client: Client, options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool
 ) -> None:
     await client.change_node(node, state)
+    if host := _host_of(await client.cluster_status(), node):
+        print_error(f"warning: {node} is a shard, so this applies to all of node {host}")
+        node = host
     warned = ""
     while state != "active" and not _is_removed(status := await client.cluster_status(), node):
         if (warning := _warning(status, node, state)) not in ("", warned):
@@ -90,6 +93,12 @@ def _warning(status: dict[str, Any], node: int, state: str) -> str:
     if state == "draining" and missing and node not in missing:
         return f"other nodes are down, so stopping node {node} may stop partitions; see `plait cluster status`"
     return ""
+
+
+def _host_of(status: dict[str, Any], node: int) -> int:
+    """Return the host of which `node` is a further shard, or 0."""
+    hosts = (each for each in status["nodes"] if any(s["node"] == node for s in each.get("shards", ())[1:]))
+    return next((int(each["node"]) for each in hosts), 0)
 
 
 def _is_removed(status: dict[str, Any], node: int) -> bool:

@@ -15,7 +15,7 @@ from gateways.kafka.schemas.metadata import (
     METADATA,
 )
 from plait.config.settings import Settings
-from plait.serve import find_addresses
+from plait.config.startup import find_addresses
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaBroker, running

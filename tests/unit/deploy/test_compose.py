@@ -11,7 +11,7 @@ import pytest
 
 from plait.config.secret import cluster_secret
 from plait.config.settings import load
-from plait.serve import plan_startup
+from plait.config.startup import plan_startup
 from tests.unit.deploy.compose_helpers import COMPOSE, DOCKERFILE, KNOWN, NODES, ROOT, variables
 
 

@@ -17,7 +17,7 @@ from plait.config.listeners import (
     resolve_host,
 )
 from plait.config.settings import SettingsError, load
-from plait.serve import plan_startup
+from plait.config.startup import plan_startup
 
 NAMES = {
     "here": ["127.0.0.1", "::1"],

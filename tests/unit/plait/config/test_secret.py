@@ -10,7 +10,7 @@ from plait.cli.main import main
 from plait.config import exit_codes
 from plait.config.secret import SECRET_CHARACTERS_MAX, SECRET_CHARACTERS_MIN, cluster_secret
 from plait.config.settings import Settings, SettingsError, fields, help_text, load
-from plait.serve import plan_startup
+from plait.config.startup import plan_startup
 
 SECRET = "correct horse battery staple"
 

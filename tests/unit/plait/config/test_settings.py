@@ -20,7 +20,8 @@ from plait.config.settings import (
     parse_size,
     unknown_variables,
 )
-from plait.serve import node_settings, plan_startup
+from plait.config.startup import plan_startup
+from plait.serve import node_settings
 from plait.wire.batch import BatchLimits
 from replication.storage.settings import StorageSettings
 

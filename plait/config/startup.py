@@ -1,0 +1,229 @@
+"""Validates the broker's settings before anything starts, and derives its addresses from them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from plait.config.admin_password import admin_password_hash
+from plait.config.certificates import Certificate, client_certificate, peer_certificate
+from plait.config.descriptors import (
+    DescriptorBudget,
+    descriptor_budget,
+)
+from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
+from plait.config.secret import cluster_secret
+from plait.config.settings import (
+    Settings,
+    SettingsError,
+    http_address,
+    parse_address,
+    parse_nodes,
+)
+from plait.wire.addresses import PORT_MAX, join_address
+
+WILDCARD_HOSTS = ("0.0.0.0", "::")
+"""Wildcard hosts, which can be bound but not advertised."""
+
+KAFKA_PORT = 9092
+AMQP_PORT = 5672
+SQS_PORT = 9324
+REDIS_PORT = 6379
+GATEWAY_RECORD_BYTES = 17 << 20
+"""The default record size limit with another protocol: RabbitMQ's 16 MiB for the body, and room for properties."""
+
+Address = tuple[str, int]
+HTTP = "http"
+OFFSET_SETTING = "shard_port_offset"
+LISTENERS = (HTTP, OFFSET_SETTING, "native", "amqp", "kafka", "kafka_internal", "sqs", "redis")
+"""Values of `OSError.filename` that attribute a bind error to a listener."""
+
+
+@dataclass(frozen=True, slots=True)
+class Addresses:
+    """This node's listen and advertised addresses, and the peers it bootstraps with or joins."""
+
+    native: Address
+    native_advertised: Address | None
+    """None if the node listens on a wildcard host and no advertised address is set."""
+    peer: Address
+    peer_advertised: Address | None
+    http: Address | None
+    """None if the HTTP listener is disabled."""
+    standalone: bool
+    """True without --initial and --join. Failing to bind the default HTTP port is then not fatal."""
+    initial: Mapping[int, Address] | None
+    """Peer addresses of the bootstrap nodes, by node ID."""
+    node_id: int
+    join: Sequence[Address]
+    amqp: Address | None = None
+    kafka: Mapping[str, tuple[Address, Address]] = field(default_factory=dict)
+    """The listen and advertised address of each Kafka listener. An advertised port of 0 means the bound port."""
+    sqs: Address | None = None
+    redis: Address | None = None
+    peer_optional: bool = False
+    """Whether the broker starts even if it cannot bind the peer address."""
+
+    @property
+    def clients(self) -> dict[str, Address]:
+        """The listen address of each enabled client protocol."""
+        listeners = {"native": self.native, "amqp": self.amqp, "sqs": self.sqs, "redis": self.redis}
+        listeners |= {name: at for name, (at, _) in self.kafka.items()}
+        return {protocol: address for protocol, address in listeners.items() if address}
+
+
+@dataclass(frozen=True, slots=True)
+class StartupPlan:
+    addresses: Addresses
+    secret: bytes = field(repr=False)
+    """The cluster secret. If empty, peers are not authenticated."""
+    warnings: Sequence[str]
+    """One warning for each exposed, unauthenticated listener."""
+    descriptors: DescriptorBudget
+    client_certificate: Certificate | None
+    peer_certificate: Certificate | None
+    admin_hash: str = field(default="", repr=False)
+    has_gateway: bool = False
+    """Whether the host serves another protocol than Plait's own."""
+
+
+def plan_startup(settings: Settings) -> StartupPlan:
+    """Validate the settings before anything starts. Raises SettingsError."""
+    addresses, secret = find_addresses(settings), cluster_secret(settings)
+    _check_distinct(addresses)
+    client, peer = client_certificate(settings), peer_certificate(settings)
+    peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
+    tls = client is not None
+    # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
+    authenticated = tls or bool(settings.admin_password_file)
+    listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.clients.items()]
+    listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
+    if addresses.http is not None:
+        listeners.append(http_listener(addresses.http, tls, settings.console))
+    warnings = check_exposure(listeners, settings.insecure, resolve_host)
+    return StartupPlan(
+        addresses,
+        secret,
+        warnings,
+        descriptor_budget(),
+        client,
+        peer,
+        admin_password_hash(settings),
+        len(addresses.clients) > 1,
+    )
+
+
+def _check_distinct(addresses: Addresses) -> None:
+    """Raise SettingsError if two client listeners, or one and the HTTP listener, have the same address."""
+    owners: dict[Address, str] = {}
+    for name, address in {**addresses.clients, HTTP: addresses.http}.items():
+        if address is not None and address[1] and (other := owners.setdefault(address, name)) != name:
+            flags = " and ".join(f"--{each.replace('_', '-')}" for each in (other, name))
+            raise SettingsError(f"{flags} both use {join_address(*address)}; give one of them another address")
+
+
+def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool) -> None:
+    """Finish the exposure check of a client port with TLS, before it opens. Raises SettingsError."""
+    import structlog
+
+    if plan.client_certificate is not None:
+        authenticated = has_users or (bool(settings.tls_client_ca) and settings.tls_client_auth != "optional")
+        clients = plan.addresses.clients.items()
+        listeners = [native_listener(address, True, authenticated, name) for name, address in clients]
+        for warning in check_exposure(listeners, settings.insecure, resolve_host):
+            structlog.get_logger("plait.serve").warning("not guarded", why=warning)
+
+
+def find_addresses(settings: Settings) -> Addresses:
+    """Parse the address settings and fill in defaults. Raises SettingsError."""
+    native = _parse_address("native", settings.native)
+    native_advertised = _advertised_address("advertise_native", settings.advertise_native, native)
+    peer = _parse_address("peer", settings.peer) if settings.peer else _default_peer_address(native)
+    peer_advertised = _advertised_address("advertise_peer", settings.advertise_peer, peer)
+    initial = _parse_nodes("initial", settings.initial)
+    join = _parse_nodes("join", settings.join)
+    if initial and join:
+        raise SettingsError(
+            "settings initial and join are both set; use initial to bootstrap a cluster or join to enter one"
+        )
+    if (initial or join) and (peer_advertised is None or peer_advertised[1] == 0):
+        raise SettingsError("setting advertise_peer: required; give the HOST:PORT that other nodes can connect to")
+    if initial and peer_advertised not in initial:
+        initial, join = [], initial
+    return Addresses(
+        native,
+        native_advertised,
+        peer,
+        peer_advertised,
+        _http(settings.http, native),
+        not initial and not join,
+        dict(enumerate(initial, start=1)) if initial else None,
+        initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
+        join,
+        _protocol_address("amqp", settings.amqp, (native[0], AMQP_PORT) if settings.all_protocols else None),
+        _kafka_addresses(
+            settings, native[0], peer_advertised if initial or join or settings.advertise_peer else None
+        ),
+        _protocol_address("sqs", settings.sqs, (native[0], SQS_PORT) if settings.all_protocols else None),
+        _protocol_address("redis", settings.redis, (native[0], REDIS_PORT) if settings.all_protocols else None),
+        not initial and not join and not settings.peer,
+    )
+
+
+def _kafka_addresses(
+    settings: Settings, native_host: str, peer: Address | None
+) -> dict[str, tuple[Address, Address]]:
+    """Parse the Kafka listeners. One on a wildcard host advertises the host of `peer`, or the machine's name."""
+    usual = (native_host, KAFKA_PORT) if settings.all_protocols else None
+    found = {}
+    for name, text, default, advertise in (
+        ("kafka", settings.kafka, usual, settings.advertise_kafka),
+        ("kafka_internal", settings.kafka_internal, None, ""),
+    ):
+        if listen := _protocol_address(name, text, default):
+            advertised = _advertised_address("advertise_kafka", advertise, listen)
+            found[name] = (listen, advertised or (peer[0] if peer else os.uname().nodename, 0))
+    return found
+
+
+def _protocol_address(setting: str, text: str, default: Address | None) -> Address | None:
+    if text == "off":
+        return None
+    return _parse_address(setting, text) if text else default
+
+
+def _parse_address(setting: str, text: str) -> Address:
+    try:
+        return parse_address(text)
+    except SettingsError as error:
+        raise SettingsError(f"setting {setting}: {error}") from None
+
+
+def _http(text: str, native: Address) -> Address | None:
+    try:
+        return http_address(text, native)
+    except SettingsError as error:
+        raise SettingsError(f"setting http: {error}") from None
+
+
+def _parse_nodes(setting: str, text: str) -> list[Address]:
+    try:
+        return parse_nodes(text) if text else []
+    except SettingsError as error:
+        raise SettingsError(f"setting {setting}: {error}") from None
+
+
+def _advertised_address(setting: str, text: str, listen: Address) -> Address | None:
+    if text:
+        host, port = _parse_address(setting, text)
+        if host in WILDCARD_HOSTS or port == 0:
+            raise SettingsError(f"setting {setting}: cannot advertise {text}; give a reachable host and port")
+        return host, port
+    return None if listen[0] in WILDCARD_HOSTS else listen
+
+
+def _default_peer_address(native: Address) -> Address:
+    """Return the default peer address: the native host and the next port."""
+    host, port = native
+    return host, port + 1 if 0 < port < PORT_MAX else 0

@@ -1,0 +1,1 @@
+"""`plait serve --shards N`: one node process per core, under a supervisor."""

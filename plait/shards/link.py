@@ -1,0 +1,66 @@
+"""A shard's side of its link to the supervisor, and the messages on it."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from dataclasses import dataclass
+
+import msgspec
+import trio
+from msgspec import Struct
+
+from node.metadata.host import Shard
+from node.metadata.service import Metadata
+from plait.config.ready import Ready
+from plait.wire.errors import OutcomeUnknown
+from replication.runtime.real import Reserved
+
+MESSAGE_BYTES_MAX = 1 << 16
+SIBLINGS_S = 10.0
+"""How long a stopping shard keeps serving the requests that the others forward."""
+
+
+class Started(Struct, tag=True):
+    ready: Ready
+
+
+class Removed(Struct, tag=True):
+    """From the first shard: the cluster has removed these nodes of the host."""
+
+    node_ids: list[int]
+
+
+class Stopping(Struct, tag=True):
+    """The shard has no clients left. The supervisor answers when it may close."""
+
+    is_removed: bool
+
+
+Message = Started | Removed | Stopping
+
+
+@dataclass(frozen=True, slots=True)
+class SupervisorLink:
+    shard: Shard
+    reserved: Reserved
+    connection: socket.socket
+
+    def send(self, message: Message) -> None:
+        with suppress(OSError):  # the supervisor was killed, and so is this process
+            self.connection.send(msgspec.json.encode(message))
+
+    async def wait_for_siblings(self, *, is_removed: bool) -> None:
+        self.send(Stopping(is_removed))
+        with trio.move_on_after(SIBLINGS_S):
+            await trio.lowlevel.wait_readable(self.connection)
+
+    async def report_removals(self, metadata: Metadata) -> None:
+        """Name each shard of this host that leaves the cluster, so that the supervisor deletes its directory."""
+        catalogue, members = metadata.catalogue, set(self.shard.siblings)
+        while True:
+            if removed := sorted(filter(catalogue.node_was_removed, members)):
+                self.send(Removed(removed))
+            members = {node.node_id for node in catalogue.shards_of(metadata.node_id)}
+            with suppress(OutcomeUnknown):
+                await metadata.wait_for_version(catalogue.version + 1)

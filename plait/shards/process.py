@@ -1,0 +1,104 @@
+"""One shard's process, as the supervisor sees it."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import socket
+import sys
+import time
+import traceback
+from collections.abc import Callable, Iterable
+from typing import NoReturn
+
+import msgspec
+
+from plait.config import exit_codes
+from plait.config.ready import Ready
+from plait.shards.link import MESSAGE_BYTES_MAX, Message
+
+SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+BACKOFF_MIN_S = 0.1
+BACKOFF_MAX_S = 10.0
+STABLE_S = 30.0
+"""A shard that ran for this long restarts after the shortest delay again."""
+PR_SET_PDEATHSIG = 1
+
+
+class ShardProcess:
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.pid = 0
+        """0 while it does not run."""
+        self.connection: socket.socket | None = None
+        self.ready: Ready | None = None
+        self.is_stopping = False
+        self.start_at_s = 0.0
+        self._started_s = 0.0
+        self._backoff_s = 0.0
+
+    def start(self, run: Callable[[socket.socket], int], others: Iterable[socket.socket]) -> None:
+        """Fork a process that closes `others` and exits with the result of `run`. Raises OSError."""
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        parent = os.getpid()
+        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)  # until the child has dropped the supervisor's handlers
+        try:
+            pid = os.fork()
+            if pid == 0:
+                _run_child(parent, lambda: run(theirs), [ours, *others])
+        finally:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+            theirs.close()
+        self.pid, self.connection, self._started_s = pid, ours, time.monotonic()
+
+    def receive(self) -> Message | None:
+        """Read one message, or None if the process has exited."""
+        assert self.connection is not None, "it runs"
+        try:
+            data = self.connection.recv(MESSAGE_BYTES_MAX)
+        except ConnectionResetError:
+            return None
+        return msgspec.json.decode(data, type=Message) if data else None
+
+    def send_signal(self, number: int) -> None:
+        if self.pid:
+            os.kill(self.pid, number)
+
+    def reap(self) -> int:
+        """Wait for the process to end, and return its exit code, or minus the signal that killed it."""
+        assert self.connection is not None, "it runs"
+        _, status = os.waitpid(self.pid, 0)
+        self.connection.close()
+        self.pid, self.connection, self.ready, self.is_stopping = 0, None, None, False
+        return os.waitstatus_to_exitcode(status)
+
+    def back_off(self) -> float:
+        """Schedule a restart, and return its delay."""
+        now_s = time.monotonic()
+        is_stable = now_s - self._started_s >= STABLE_S
+        self._backoff_s = (
+            BACKOFF_MIN_S if is_stable else min(max(2 * self._backoff_s, BACKOFF_MIN_S), BACKOFF_MAX_S)
+        )
+        self.start_at_s = now_s + self._backoff_s
+        return self._backoff_s
+
+
+def _run_child(parent: int, run: Callable[[], int], unused: Iterable[socket.socket]) -> NoReturn:
+    code = exit_codes.FAILED
+    try:
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # a terminal sends Ctrl-C to the supervisor too
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+        for each in unused:
+            each.close()
+        if os.getppid() == parent:
+            code = run()
+    except BaseException:  # the supervisor's code must not go on in this process
+        traceback.print_exc()
+    finally:
+        sys.stderr.flush()
+        os._exit(code)

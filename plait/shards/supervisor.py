@@ -1,0 +1,223 @@
+"""Starts a host's shards, restarts those that exit, and stops them together.
+
+The supervisor has no thread and no event loop, so that it can fork. It has imported the server, which the shards
+therefore share, and which is the same version after a restart.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import shutil
+import signal
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+import msgspec
+import structlog
+
+from node.metadata.host import Shard
+from node.metadata.identity import NodeIdentity, has_identity, read_identity
+from plait.config import exit_codes
+from plait.config.ready import print_banner, remove_ready_file, write_ready_file
+from plait.config.settings import Settings
+from plait.config.startup import StartupPlan
+from plait.shards.count import has_joined, joined_shards, shard_folder
+from plait.shards.link import Message, Removed, Started, SupervisorLink
+from plait.shards.ports import Ports
+from plait.shards.process import SIGNALS, ShardProcess
+from plait.wire.addresses import join_address
+from plait.wire.errors import StorageDamaged
+from replication.runtime.real import RealDisk
+
+RunShard = Callable[[Settings, StartupPlan, SupervisorLink], int]
+
+_logger = structlog.get_logger("plait.supervisor")
+
+
+class Supervisor:
+    def __init__(self, settings: Settings, plan: StartupPlan, count: int, run_shard: RunShard) -> None:
+        """Reserve the ports. Raises OSError, SettingsError or StorageDamaged."""
+        self._settings = settings
+        self._plan = plan
+        self._count = count
+        self._run_shard = run_shard
+        numbers = sorted({*range(count), *joined_shards(settings.data)})
+        if joined_shards(settings.data) and not has_joined(settings.data, 0):
+            raise StorageDamaged(
+                "this data directory has shards, but lacks the files of the first one; restore them, run "
+                "`plait recover`, or empty the directory"
+            )
+        self._ports = Ports(plan.addresses, settings.shard_port_offset, count, numbers)
+        self._shards = {number: ShardProcess(number) for number in numbers}
+        self._signals, self._wakeup = socket.socketpair()
+        self._has_started = False
+        self._exit_code: int | None = None
+        """Set once the host is stopping."""
+
+    def run(self) -> int:
+        """Run until a signal, or a failure that a restart would not fix. Return the exit code. Raises OSError."""
+        remove_ready_file(self._settings)
+        self._wakeup.setblocking(False)
+        signal.set_wakeup_fd(self._wakeup.fileno())
+        for number in SIGNALS:
+            signal.signal(number, lambda *_: None)
+        while self._exit_code is None or self._running():
+            timeout_s = self._start_due() if self._exit_code is None else None
+            shards = {shard.connection: shard for shard in self._running() if shard.connection}
+            for readable in select.select([self._signals, *shards], [], [], timeout_s)[0]:
+                if readable is self._signals:
+                    self._on_signal(readable.recv(1)[0])
+                elif shards[readable].connection is readable:
+                    self._on_message(shards[readable], shards[readable].receive())
+            self._release_stopping()
+        return self._exit_code
+
+    def _running(self) -> list[ShardProcess]:
+        return [shard for shard in self._shards.values() if shard.pid]
+
+    # Starting
+
+    def _start_due(self) -> float | None:
+        """Start the shards that are due, and return the time until the next one is."""
+        for shard in self._shards.values():
+            if not shard.pid and shard.start_at_s <= time.monotonic():
+                try:
+                    self._start(shard)
+                except OSError as error:
+                    if not self._has_started:
+                        raise
+                    _logger.error(
+                        "cannot start a shard", shard=shard.number, why=str(error), retry_s=shard.back_off()
+                    )
+        waits = [shard.start_at_s - time.monotonic() for shard in self._shards.values() if not shard.pid]
+        return max(0, min(waits)) if waits else None
+
+    def _start(self, process: ShardProcess) -> None:
+        number, count, host = process.number, self._count, self._settings
+        settings = msgspec.structs.replace(
+            host,
+            data=shard_folder(host.data, number),
+            connections_max=-(-host.connections_max // count),
+            reset_admin_password=host.reset_admin_password and not number and not self._has_started,
+        )
+        plan = replace(self._plan, addresses=self._ports.addresses[number])
+        siblings = tuple(each.node_id for other, each in self._identities().items() if other != number)
+        advertised = self._plan.addresses.native_advertised
+        native = advertised and join_address(advertised[0], advertised[1] or self._ports.shared["native"][1])
+        shard = Shard(number, count, siblings, native or "")
+        others = [self._signals, self._wakeup, *(each.connection for each in self._running() if each.connection)]
+        process.start(
+            lambda link: self._run_shard(settings, plan, SupervisorLink(shard, self._ports.reserved, link)), others
+        )
+
+    def _identities(self) -> dict[int, NodeIdentity]:
+        """Return the identity of each shard that is in the first one's cluster. A shard reports its own damage."""
+        found: dict[int, NodeIdentity] = {}
+        for number in self._shards:
+            with suppress(OSError, StorageDamaged):
+                if has_joined(self._settings.data, number):
+                    disk = RealDisk(shard_folder(self._settings.data, number))
+                    if has_identity(disk) and (identity := read_identity(disk)):
+                        found[number] = identity
+        return {number: each for number, each in found.items() if 0 in found and each.cluster == found[0].cluster}
+
+    def _announce(self) -> None:
+        """Write the ready file when every shard has started, and again after one has restarted."""
+        started = {shard: shard.ready for shard in self._shards.values() if shard.ready is not None}
+        if len(started) < len(self._shards) or self._exit_code is not None:
+            return
+        first = started[self._shards[0]]
+        shared = {name: join_address(*address) for name, address in self._ports.shared.items()}
+        ready = msgspec.structs.replace(first, addresses=first.addresses | shared)
+        rows = [
+            {"pid": shard.pid, "node_id": each.node_id}
+            | {name: at for name, at in each.addresses.items() if name.startswith(("native", "kafka"))}
+            for shard, each in started.items()
+        ]
+        try:
+            write_ready_file(self._settings, ready, rows)
+        except OSError as error:
+            if not self._has_started:
+                raise
+            _logger.warning("cannot update the ready file", why=str(error))
+        if not self._has_started:
+            self._has_started = True
+            print_banner(self._settings, ready, self._count)
+
+    # Events
+
+    def _on_message(self, shard: ShardProcess, message: Message | None) -> None:
+        if message is None:
+            self._on_exit(shard, shard.reap())
+        elif isinstance(message, Started):
+            shard.ready = message.ready
+            self._announce()
+        elif isinstance(message, Removed):
+            for number, identity in self._identities().items():
+                if number and identity.node_id in message.node_ids:
+                    self._drop(self._shards[number])
+            self._announce()
+        else:
+            shard.is_stopping = True
+            if message.is_removed and not shard.number:
+                self._stop(exit_codes.DONE)
+
+    def _on_exit(self, shard: ShardProcess, code: int) -> None:
+        if self._exit_code is not None:
+            if code not in (exit_codes.DONE, -signal.SIGTERM):
+                self._exit_code = self._exit_code or (code if code > 0 else exit_codes.FAILED)
+        elif code > 0 and not self._has_started:
+            self._stop(code)
+        elif code == exit_codes.DONE:  # it was removed, or stopped by a signal
+            _logger.info("shard stopped", shard=shard.number, restart_s=shard.back_off())
+        else:
+            cause = {"code": code} if code > 0 else {"signal": signal.strsignal(-code)}
+            _logger.error("shard exited", shard=shard.number, **cause, restart_s=shard.back_off())
+
+    def _on_signal(self, number: int) -> None:
+        if number == signal.SIGHUP:
+            self._signal_all(signal.SIGHUP)
+        elif number == signal.SIGINT and self._exit_code is not None:
+            self._exit_code = exit_codes.INTERRUPTED
+            self._signal_all(signal.SIGKILL)
+        else:
+            self._stop(exit_codes.DONE)
+
+    def _stop(self, code: int) -> None:
+        if self._exit_code is None:
+            self._exit_code = code
+            remove_ready_file(self._settings)
+            self._signal_all(signal.SIGTERM)
+
+    def _signal_all(self, number: int) -> None:
+        for shard in self._shards.values():
+            shard.send_signal(number)
+
+    def _release_stopping(self) -> None:
+        """Let stopping shards close. When the host stops, they wait until no other one has clients."""
+        running = self._running()
+        if self._exit_code is None or all(shard.is_stopping for shard in running):
+            for shard in running:
+                if shard.is_stopping and shard.connection is not None:
+                    with suppress(OSError):
+                        shard.connection.shutdown(socket.SHUT_WR)
+
+    def _drop(self, shard: ShardProcess) -> None:
+        """Delete a shard that the cluster has removed. If the host still needs it, it joins as a new node."""
+        if shard.pid:
+            shard.send_signal(signal.SIGKILL)
+            shard.reap()
+        folder = shard_folder(self._settings.data, shard.number)
+        try:
+            shutil.rmtree(f"{folder}.removed", ignore_errors=True)
+            os.rename(folder, f"{folder}.removed")  # a crash must not leave half of it
+            shutil.rmtree(f"{folder}.removed")
+        except OSError as error:
+            _logger.error("cannot delete the directory of a removed shard", shard=shard.number, why=str(error))
+        _logger.info("shard removed", shard=shard.number)
+        if shard.number >= self._count:
+            del self._shards[shard.number]

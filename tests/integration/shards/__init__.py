@@ -1,0 +1,1 @@
+"""Brokers with several shards, as real processes."""
