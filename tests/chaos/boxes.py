@@ -1,4 +1,4 @@
-"""One chaos node: its process, disk, clock and peer proxy address."""
+"""One chaos host: its processes, disk, clock and peer proxy address."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -24,6 +26,8 @@ READY_S = 60.0
 """Timeout for a node to start."""
 STOP_S = 30.0
 """Timeout for a graceful stop."""
+PORT_OFFSET = 1_000
+"""The default of --shard-port-offset."""
 SAID_BYTES = 4_000
 """Length of the log tail in error messages."""
 
@@ -44,31 +48,72 @@ def free_ports(count: int) -> list[int]:
             each.close()
 
 
-def reserve_port() -> socket.socket:
+def reserve_port(port: int = 0) -> socket.socket:
     """Bind a port that a broker can listen on, but that the kernel gives to no other socket until this one closes.
 
     A port that is merely free can become the source port of any connection while its node is down.
     """
     reservation = socket.socket()
     reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind(("127.0.0.1", 0))
+    reservation.bind(("127.0.0.1", port))
     return reservation
+
+
+_reserved: set[int] = set()
+
+
+def reserve_ports(steps: Sequence[int]) -> list[socket.socket]:
+    """Reserve a port, and those that are `steps` above it."""
+    while True:
+        found = [reserve_port()]
+        first = found[0].getsockname()[1]
+        ports = [first, *(first + step for step in steps)]
+        with suppress(OSError, OverflowError):
+            found += map(reserve_port, ports[1:])
+            if _reserved.isdisjoint(ports):  # reservations do not exclude each other
+                _reserved.update(ports)
+                return found
+        for each in found:
+            each.close()
+
+
+def children(pid: int) -> list[int]:
+    with suppress(OSError):
+        return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+    return []
+
+
+def is_running(pid: int) -> bool:
+    """Return False once all threads of a process have exited, even if no parent has reaped it."""
+    with suppress(OSError):
+        return (
+            os.listdir(f"/proc/{pid}/task") != [str(pid)]
+            or "zombie" not in Path(f"/proc/{pid}/status").read_text()
+        )
+    return False
 
 
 class Box:
     """One machine of the fleet."""
 
-    def __init__(self, name: str, folder: Path, disk: Disk) -> None:
+    def __init__(self, name: str, folder: Path, disk: Disk, shards: int = 1) -> None:
         self.name = name
         self.folder = folder
         self.disk = disk
         self.node_id = 0
         """0 until an id is assigned."""
-        self._reservations = [reserve_port() for _ in range(7)]
-        addresses = (f"127.0.0.1:{each.getsockname()[1]}" for each in self._reservations)
-        self.native, self.peer, self.http, self.amqp, self.kafka, self.sqs, self.redis = addresses
-        self.proxy = ""
-        """The advertised peer address. See Wires."""
+        self.node_ids: set[int] = set()
+        """Of all shards that it has had."""
+        self.shards = shards
+        numbers = range(shards + 1 if shards > 1 else 0)  # a fault adds one
+        self.peer_steps = [0, *(2 * PORT_OFFSET + number for number in numbers[1:])]
+        """How far each shard's peer port is above the first one's."""
+        own, peers = [PORT_OFFSET + number for number in numbers], self.peer_steps[1:]
+        blocks = [reserve_ports(steps) for steps in (own, own, peers, peers, (), (), (), ())]
+        self._reservations = [each for block in blocks for each in block]
+        addresses = (f"127.0.0.1:{block[0].getsockname()[1]}" for block in blocks)
+        self.native, self.kafka, self.peer, self.proxy, self.http, self.amqp, self.sqs, self.redis = addresses
+        """`proxy` is the advertised peer address. See Wires."""
         self.busy = False
         """Reserved by a fault."""
         self.in_fleet = False
@@ -103,7 +148,7 @@ class Box:
             self.release_ports()
         command = [sys.executable, "-m", "plait", "serve", "--native", self.native, "--peer", self.peer]
         command += ["--advertise-peer", self.proxy, "--data", str(self.disk.folder / "data"), "--name", self.name]
-        command += ["--ready-file", str(self._ready_file), *flags]
+        command += ["--ready-file", str(self._ready_file), "--shards", str(self.shards), *flags]
         variables = environment({"CHAOS_CLOCK": str(self.clock)})
         variables["PYTHONPATH"] = os.pathsep.join((str(CLOCKS), variables["PYTHONPATH"]))
         with self.log.open("ab") as log:
@@ -115,20 +160,34 @@ class Box:
     async def ready(self) -> None:
         """Wait until the node accepts clients. Raises BoxFailed."""
         with trio.move_on_after(READY_S):
-            while not self._ready_file.exists():
+            while not self._ready_file.exists() or not all(map(is_running, self.shard_pids())):
                 if self._process is None or self._process.poll() is not None:
                     raise BoxFailed(f"{self.name} did not start: {self.said()}")
                 await trio.sleep(POLL_S)
-            self.node_id = int(json.loads(self._ready_file.read_bytes())["node_id"])
+            ready = json.loads(self._ready_file.read_bytes())
+            self.node_id = ready["node_id"]
+            self.node_ids.update(each["node_id"] for each in ready.get("shards", ()))
             return
         raise BoxFailed(f"{self.name} is not ready {READY_S:g} s after its start: {self.said()}")
 
+    def shard_pids(self) -> list[int]:
+        """The shards' processes as of the last time that all were ready."""
+        with suppress(FileNotFoundError):
+            return [each["pid"] for each in json.loads(self._ready_file.read_bytes()).get("shards", ())]
+        return []
+
     def kill(self) -> None:
-        """Send SIGKILL."""
+        """Send SIGKILL. Shards must end with their supervisor."""
         if self._process is not None:
+            self._process.send_signal(signal.SIGSTOP)  # so that it starts no further one
+            shards = children(self._process.pid)
             self._process.send_signal(signal.SIGKILL)
             self._process.wait()
             self._process = None
+            deadline_s = time.monotonic() + STOP_S
+            while any(map(is_running, shards)):
+                assert time.monotonic() < deadline_s, f"a shard of {self.name} outlives its supervisor"
+                time.sleep(POLL_S / 10)
 
     def release_ports(self) -> None:
         for reservation in self._reservations:
@@ -153,13 +212,18 @@ class Box:
 
     def pause(self) -> None:
         """SIGSTOP."""
-        if self._process is not None:
-            self._process.send_signal(signal.SIGSTOP)
+        self._signal_all(signal.SIGSTOP)
 
     def resume(self) -> None:
         """SIGCONT."""
+        self._signal_all(signal.SIGCONT)
+
+    def _signal_all(self, number: int) -> None:
         if self._process is not None:
-            self._process.send_signal(signal.SIGCONT)
+            self._process.send_signal(number)
+            for pid in children(self._process.pid):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, number)
 
     def step_clock(self, seconds: float) -> None:
         """Set the wall clock offset."""

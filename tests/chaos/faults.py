@@ -5,7 +5,9 @@ A fault reserves the nodes that it affects. It raises BoxFailed if a node does n
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -15,7 +17,7 @@ import trio
 
 import plait
 from plait.client.client import Client
-from tests.chaos.boxes import Box, BoxFailed
+from tests.chaos.boxes import Box, BoxFailed, is_running, until
 from tests.chaos.fleet import ASK_S, Fleet
 from tests.chaos.membership_faults import remove_while_down, shrink_while_down
 from tests.chaos.wires import Names, both
@@ -154,6 +156,55 @@ async def kill_in_rolling_restart(fleet: Fleet, random: Random) -> None:
                     fleet.kill(random.choice(boxes))
             for each in boxes:
                 await fleet.bring_back(each)
+
+
+# shards
+
+
+async def kill_shard(fleet: Fleet, random: Random) -> None:
+    """SIGKILL for one shard, which its supervisor must restart."""
+    with taken(fleet, random) as (box,):
+        pid = await _signal_shard(fleet, box, random, signal.SIGKILL)
+        await until(lambda: not is_running(pid))
+        await fleet.bring_back(box)
+
+
+async def stop_shard(fleet: Fleet, random: Random) -> None:
+    """SIGSTOP and SIGCONT for one shard, at times for long enough that it is declared dead."""
+    with taken(fleet, random) as (box,):
+        await _signal_shard(fleet, box, random, signal.SIGSTOP)
+        try:
+            await _pause(random, 2 * DOWN_S_MAX)
+        finally:
+            box.resume()
+
+
+async def _signal_shard(fleet: Fleet, box: Box, random: Random, number: signal.Signals) -> int:
+    await fleet.bring_back(box)
+    shard, pid = random.choice(list(enumerate(box.shard_pids())))
+    fleet.events.note(number.name, box, f"shard {shard}")
+    os.kill(pid, number)
+    return pid
+
+
+async def change_shards(fleet: Fleet, random: Random) -> None:
+    """A node restarts with a shard more or less, is killed while replicas move, and returns as it was."""
+
+    async def is_settled(client: Client) -> bool:
+        own = next(node for node in (await client.cluster_status())["nodes"] if node["node"] == box.node_id)
+        return [each["shard"] for each in own.get("shards", ())] == list(range(fleet.shards))
+
+    with taken(fleet, random) as (box,):
+        await box.stop()
+        box.shards += random.choice((-1, 1))
+        await fleet.bring_back(box)
+        await _pause(random, 2 * DOWN_S_MAX)
+        fleet.kill(box)
+        box.shards = fleet.shards
+        await fleet.bring_back(box)
+        while not await fleet.ask(is_settled):  # noqa: ASYNC110 - it is asked
+            await trio.sleep(POLL_S)
+        await fleet.bring_back(box)
 
 
 # wires
@@ -424,6 +475,11 @@ KINDS = (
     Kind("kill in rolling restart", kill_in_rolling_restart, 3, alone=True),
     Kind("all at once", restart_all, 3, alone=True),
 )
+SHARD_KINDS = (
+    Kind("kill shard", kill_shard, 14),
+    Kind("stop shard", stop_shard, 6),
+    Kind("change shards", change_shards, 6, alone=True),
+)
 
 
 def possible(fleet: Fleet) -> tuple[list[Kind], dict[str, str]]:
@@ -435,4 +491,5 @@ def possible(fleet: Fleet) -> tuple[list[Kind], dict[str, str]]:
         why_not["hung disk"] = fleet.shelf.why_not or "fsfreeze is not installed"
     if fleet.shelf.why_not_slow:
         why_not["slow disk"] = fleet.shelf.why_not_slow
-    return [kind for kind in KINDS if kind.name not in why_not], why_not
+    kinds = KINDS + SHARD_KINDS if fleet.shards > 1 else KINDS
+    return [kind for kind in kinds if kind.name not in why_not], why_not

@@ -14,6 +14,7 @@ import trio
 
 import plait
 from plait.client.client import Client
+from plait.config.settings import parse_address
 from plait.wire.errors import PlaitError
 from tests.chaos.boxes import Box, BoxFailed
 from tests.chaos.disks import Shelf
@@ -33,13 +34,14 @@ DEAD_AFTER_S = 5
 class Fleet:
     """Nodes 1 to `nodes` bootstrap the cluster; one more joins and leaves."""
 
-    def __init__(self, folder: Path, nodes: int, random: Random, events: Events) -> None:
+    def __init__(self, folder: Path, nodes: int, random: Random, events: Events, shards: int = 1) -> None:
         self.events = events
         self.random = random
+        self.shards = shards
         self.wires = Wires(random)
         self.shelf = Shelf(folder, nodes + 1)
         self.boxes = [
-            Box(f"n{number}", folder / f"n{number}", self.shelf.new_disk(f"n{number}"))
+            Box(f"n{number}", folder / f"n{number}", self.shelf.new_disk(f"n{number}"), shards)
             for number in range(1, nodes + 2)
         ]
         self.founders = self.boxes[:-1]
@@ -66,8 +68,9 @@ class Fleet:
     async def start(self, nursery: trio.Nursery) -> None:
         """Bootstrap the cluster."""
         for box in self.boxes:
-            host, port = box.peer.split(":")
-            box.proxy = f"127.0.0.1:{await self.wires.serve(nursery, box.name, (host, int(port)), self._who)}"
+            (host, port), (_, proxy) = parse_address(box.peer), parse_address(box.proxy)
+            for step in box.peer_steps:
+                await self.wires.serve(nursery, box.name, proxy + step, (host, port + step), self._who)
         self._flags = ["--initial", ",".join(box.proxy for box in self.founders)]
         self._flags += ["--dead-after-s", str(DEAD_AFTER_S), "--log-level", "debug"]
         self._flags += ["--storage-wal-file-bytes", "1MiB", "--storage-min-free-bytes", "16MiB"]
@@ -124,7 +127,7 @@ class Fleet:
     def _who(self, node_id: int, proxy: str) -> str:
         """Return a node's name by id or address. An unknown id belongs to the node that just joined."""
         for box in self.boxes:
-            if box.proxy == proxy or (node_id and box.node_id == node_id):
+            if box.proxy == proxy or (node_id and node_id in (box.node_id, *box.node_ids)):
                 return box.name
         return self.spare.name
 

@@ -16,11 +16,13 @@ import structlog
 import trio
 
 import plait
+from node.metadata.host import Shard
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
 from node.raft_groups.command_replica import CommandReplica
 from plait.client.client import Client
 from plait.config.settings import parse_address
+from plait.shards.count import shard_folder
 from plait.wire.errors import PlaitError
 from replication.machine.interface import gather_steps, run_steps
 from replication.runtime.real import real_environment
@@ -174,7 +176,8 @@ async def _compare(fleet: Fleet) -> None:
         async with AsyncExitStack() as stack:
             async with trio.open_nursery() as opening:
                 for box in boxes:
-                    opening.start_soon(_open, fleet, box, nodes, nursery, stack)
+                    for number in range(box.shards):
+                        opening.start_soon(_open, fleet, box, number, nodes, nursery, stack)
             with trio.move_on_after(SAME_S) as limit:
                 await _until(lambda: not any(_unequal(nodes)))
             if limit.cancelled_caught:
@@ -185,22 +188,24 @@ async def _compare(fleet: Fleet) -> None:
 
 
 async def _open(
-    fleet: Fleet, box: Box, nodes: dict[str, Node], nursery: trio.Nursery, stack: AsyncExitStack
+    fleet: Fleet, box: Box, number: int, nodes: dict[str, Node], nursery: trio.Nursery, stack: AsyncExitStack
 ) -> None:
     proxies = [parse_address(each.proxy) for each in fleet.founders]
+    (host, port), (_, proxy), step = parse_address(box.peer), parse_address(box.proxy), box.peer_steps[number]
     settings = NodeSettings(
         name=box.name,
+        shard=Shard(number, box.shards),
         storage=StorageSettings(low_space_bytes=0, critical_space_bytes=0),
-        peer_listen=parse_address(box.peer),
-        peer=parse_address(box.proxy),
+        peer_listen=(host, port + step),
+        peer=(host, proxy + step),
         native=parse_address(box.native),
     )
-    if box in fleet.founders:
+    if box in fleet.founders and not number:
         settings = replace(settings, node_id=box.node_id, initial=dict(enumerate(proxies, start=1)))
     else:
         settings = replace(settings, join=proxies)
-    environment = real_environment(str(box.disk.folder / "data"), nursery)
-    node = nodes[box.name] = await Node.open(environment, settings)
+    environment = real_environment(shard_folder(str(box.disk.folder / "data"), number), nursery)
+    node = nodes[f"{box.name}.{number}"] = await Node.open(environment, settings)
     stack.push_async_callback(partial(_close, node))
     stack.callback(environment.disk.unlock, LOCK)
 
@@ -220,6 +225,8 @@ def _unequal(nodes: dict[str, Node]) -> Iterator[str]:
     for group, assignment in catalogue.assignments.items():
         if catalogue.partition_of(group) is None:
             continue
+        if len(set(map(catalogue.host_of, assignment.nodes))) < len(assignment.nodes):
+            yield f"group {group} has two replicas on one host"
         found: dict[str, tuple[int, bytes]] = {}
         for number in assignment.nodes:
             if number not in numbers:

@@ -59,6 +59,7 @@ class Chaos:
         faults: int,
         nodes: int,
         seed: int,
+        shards: int = 1,
         kinds: Sequence[str] = (),
         quiet: bool = False,
         round_faults: int = ROUND_FAULTS,
@@ -69,6 +70,7 @@ class Chaos:
         self._folder = folder
         self._faults = faults
         self._nodes = nodes
+        self._shards = shards
         self._seed = seed
         self._kinds = list(kinds)
         self._quiet = quiet
@@ -81,7 +83,7 @@ class Chaos:
         """Run all rounds and report any violations."""
         events = Events(self._folder / "events.txt", self._quiet)
         self.report = Report(self._seed, self._nodes, events)
-        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events)
+        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards)
         self._possible, self.report.skipped = possible(fleet)
         try:
             async with trio.open_nursery() as nursery:
@@ -258,6 +260,7 @@ def main() -> int:
     )
     parser.add_argument("--faults", type=int, default=60, help="how many (default 60)")
     parser.add_argument("--nodes", type=int, default=3, help="that found the cluster; one more joins (default 3)")
+    parser.add_argument("--shards", type=int, default=1, help="of each node (default 1)")
     parser.add_argument("--seed", type=int, default=None, help="of the faults (default: a new one)")
     parser.add_argument("--kind", action="append", default=[], help="only this kind; may be given several times")
     parser.add_argument(
@@ -269,7 +272,13 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="plait-chaos-"))
     print(f"seed {seed}, {given.faults} faults, {given.nodes} nodes; logs and events: {folder}", flush=True)
     chaos = Chaos(
-        folder, faults=given.faults, nodes=given.nodes, seed=seed, kinds=given.kind, minutes=given.minutes
+        folder,
+        faults=given.faults,
+        nodes=given.nodes,
+        seed=seed,
+        shards=given.shards,
+        kinds=given.kind,
+        minutes=given.minutes,
     )
     good = False
     try:

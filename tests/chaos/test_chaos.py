@@ -22,3 +22,12 @@ async def test_mixed_faults_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
     assert report.sqs_confirmed > 0
     assert report.redis_confirmed > 0
     assert report.faults + len(set(KINDS) & set(report.skipped)) == len(KINDS)
+
+
+@pytest.mark.verify
+async def test_faults_of_shards_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
+    kinds = ("kill shard", "vanish", "change shards", "stop shard")
+    report = await Chaos(tmp_path, faults=len(kinds), nodes=3, seed=1, shards=2, kinds=kinds, quiet=True).run()
+    assert report.good, report.text()
+    assert report.acknowledged > 0
+    assert report.faults == len(kinds)

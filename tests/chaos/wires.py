@@ -97,20 +97,18 @@ class Wires:
         self.set(pairs)
 
     async def serve(
-        self, nursery: trio.Nursery, target: str, own: tuple[str, int], who: Callable[[int, str], str]
-    ) -> int:
-        """Start a proxy for the peer address `own` and return its port.
+        self, nursery: trio.Nursery, target: str, port: int, own: tuple[str, int], who: Callable[[int, str], str]
+    ) -> None:
+        """Start a proxy on `port` for the peer address `own`.
 
         `who` maps a node id (0 if unassigned) or an advertised address to a node name.
         """
-        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        port: int = listener.socket.getsockname()[1]
+        (listener,) = await trio.open_tcp_listeners(port, host="127.0.0.1")
 
         async def connected(stream: trio.SocketStream) -> None:
             await self._relay(stream, target, own, who)
 
         nursery.start_soon(trio.serve_listeners, connected, [listener])
-        return port
 
     async def _relay(
         self, near: trio.SocketStream, target: str, own: tuple[str, int], who: Callable[[int, str], str]

@@ -30,7 +30,7 @@ class Cluster:
     """Extra arguments of the protocol's load client."""
 
 
-def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) -> Cluster:
+def plait(processes: Processes, nodes: int, python: Path, secure: bool = False, shards: int = 1) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
     ports = free_ports(7 * nodes)
@@ -39,6 +39,8 @@ def plait(processes: Processes, nodes: int, python: Path, secure: bool = False) 
     for n in range(nodes):
         flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
         flags += ["--amqp", amqp[n], "--kafka", kafka[n], "--sqs", sqs[n], "--redis", redis[n]]
+        if shards > 1:
+            flags += ["--shards", shards, "--shard-port-offset", 0]
         if nodes > 1:
             flags += ["--initial", ",".join(peer)]
         processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from tests.compare import brokers, install, table
 from tests.compare.measure import measure, running_load
-from tests.compare.plan import PEERS, WORKLOADS, Peer
+from tests.compare.plan import PEERS, SHARDED, WORKLOADS, Peer
 from tests.compare.processes import CompareFailed, Processes
 
 SETTLE_S = 2.0
@@ -39,6 +39,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--peers", nargs="+", choices=PEERS, default=list(PEERS), help="default: all")
     add("--secure", action="store_true", help="compare Plait with TLS and authentication to plain Plait instead")
+    add("--shards", type=int, default=1, metavar="N", help="compare Plait with N shards to plain Plait instead")
     add("--nodes", nargs="+", type=int, choices=(1, 3), default=[1, 3], help="default: both")
     add("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all")
     add("--rounds", type=int, default=3, metavar="N", help="measured rounds per broker (default: 3)")
@@ -54,7 +55,7 @@ def parse_options() -> argparse.Namespace:
     if options.data and not options.data.is_dir():
         parser.error(f"--data must be an existing directory, got {options.data.absolute()}")
     options.peers = [name for name in options.peers if set(PEERS[name].workloads) & set(options.workloads)]
-    if not options.peers and not options.secure:
+    if not options.peers and not options.secure and options.shards == 1:
         parser.error(f"the chosen peers run none of these workloads: {', '.join(options.workloads)}")
     return options
 
@@ -95,20 +96,23 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
     return rows, table.startup_row(peer.title, nodes, our_startup, their_startup)
 
 
-def compare_secure(python: Path, nodes: int, options: argparse.Namespace) -> list[str]:
-    """Return the workload rows of Plait with TLS and authentication against plain Plait."""
-    print(f"starting secured and plain Plait on {nodes} node(s)", file=sys.stderr)
+def compare_plait(python: Path, nodes: int, options: argparse.Namespace) -> list[str]:
+    """Return the workload rows of Plait with --secure or --shards against plain Plait."""
+    print(f"starting two kinds of Plait on {nodes} node(s)", file=sys.stderr)
     start, rows = partial(brokers.plait, python=python), []
+    start_changed = partial(start, secure=options.secure, shards=options.shards)
+    native = {name: ("native", each) for name, each in WORKLOADS.items() if not each.same_client}
     with (
         tempfile.TemporaryDirectory(prefix="data-", dir=(options.data or install.cache()).resolve()) as folder,
-        started(partial(start, secure=True), nodes, Path(folder, "secure")) as (secure, _),
+        started(start_changed, nodes, Path(folder, "changed")) as (changed, _),
         started(start, nodes, Path(folder, "plain")) as (plain, _),
     ):
-        sides = [(secure, "native"), (plain, "native")]
-        for workload in (WORKLOADS[name] for name in options.workloads if not WORKLOADS[name].same_client):
-            results = measure(python, sides, workload, options.rounds, options.round_s)
-            rows.append(table.workload_row(workload.title, nodes, *results))
-            print(rows[-1], file=sys.stderr)
+        for name, (protocol, workload) in (native if options.secure else SHARDED).items():
+            if name in options.workloads:
+                sides = [(changed, protocol), (plain, protocol)]
+                results = measure(python, sides, workload, options.rounds, options.round_s)
+                rows.append(table.workload_row(workload.title, nodes, *results))
+                print(rows[-1], file=sys.stderr)
     return rows
 
 
@@ -129,9 +133,10 @@ def main() -> None:
     wheel = options.wheel.resolve() if options.wheel else install.wheel(base_python)
     python = install.venv(base_python, wheel)
     sections = [describe_setup(python, wheel, options)]
-    if options.secure:
-        rows = [row for nodes in options.nodes for row in compare_secure(python, nodes, options)]
-        print(*sections, "\n".join([table.workload_header("plain", "TLS and authentication"), *rows]), sep="\n\n")
+    if options.secure or options.shards > 1:
+        rows = [row for nodes in options.nodes for row in compare_plait(python, nodes, options)]
+        titles = ("plain", "TLS and authentication") if options.secure else ("1", f"{options.shards} shards")
+        print(*sections, "\n".join([table.workload_header(*titles), *rows]), sep="\n\n")
         return
     startups = [table.startup_header()]
     for peer in (PEERS[name] for name in options.peers):

@@ -113,7 +113,31 @@ REDIS_CLIENT = {
     "redis-xrange-10m": _xrange(10_000_000),
 }
 
+
+def _produce_spread(batch: int, in_flight: int) -> Workload:
+    options = {"size_bytes": 100, "partitions": 16, "batch": batch, "in_flight": in_flight}
+    return Workload(
+        f"Kafka client, 16 partitions, batches of {batch:,}", "produce_spread", options, same_client=True
+    )
+
+
+def _xadd_spread(clients: int) -> Workload:
+    return Workload(
+        f"XADD, 16 streams, {clients} clients", "xadd", {"clients": clients, "streams": 16}, same_client=True
+    )
+
+
+SHARDED = {
+    "shards-kafka-1": ("kafka", _produce_spread(1, 512)),
+    "shards-kafka-10": ("kafka", _produce_spread(10, 512)),
+    "shards-kafka-1000": ("kafka", _produce_spread(1_000, 64)),
+    "shards-xadd-50": ("redis", _xadd_spread(50)),
+    "shards-xadd-500": ("redis", _xadd_spread(500)),
+}
+"""The protocols and workloads of --shards. Kafka's client goes to the leaders; Redis's is forwarded."""
+
 WORKLOADS = {
+    **{name: workload for name, (_, workload) in SHARDED.items()},
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
     "spread": _publish("50 connections, 50 queues", 50, 50),

@@ -30,8 +30,9 @@ def clean_environment() -> dict[str, str]:
 class Processes:
     """Child processes that log into `folder` and end with the `with` block, or with this process."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, variables: Mapping[str, str] = {}) -> None:
         self.folder = folder
+        self._variables = dict(variables)
         self.first_spawn_s = 0.0
         self._children: list[subprocess.Popen[str]] = []
         folder.mkdir(parents=True)
@@ -41,7 +42,7 @@ class Processes:
         with (self.folder / f"{len(self._children)}.log").open("w") as log:
             child = subprocess.Popen(
                 ["setpriv", "--pdeathsig", "KILL", *map(str, command)],
-                env=clean_environment() | dict(variables),
+                env=clean_environment() | self._variables | dict(variables),
                 text=True,
                 start_new_session=True,  # Ctrl-C reaches only this process, which then kills the children
                 **{"cwd": self.folder, "stdin": subprocess.DEVNULL, "stdout": log, "stderr": log} | options,

@@ -40,13 +40,14 @@ class Benchmark:
 
 
 @contextmanager
-def xadd(cluster: Cluster, *, clients: int) -> Iterator[Benchmark]:
-    """Each client adds one entry at a time to a shared stream."""
-    key = f"xadd-{clients}"
+def xadd(cluster: Cluster, *, clients: int, streams: int = 1) -> Iterator[Benchmark]:
+    """Each client adds one entry at a time to one of the shared streams, at random."""
+    keys = [f"xadd-{clients}-{number:012}" for number in range(streams)]
     with _connect(cluster) as client:
-        client.xadd(key, dict([FIELDS]))
-        yield Benchmark(cluster, clients, "XADD", key, "*", *FIELDS)
-        client.delete(key)
+        for key in keys:
+            client.xadd(key, dict([FIELDS]))
+        yield Benchmark(cluster, clients, "-r", streams, "XADD", f"xadd-{clients}-__rand_int__", "*", *FIELDS)
+        client.delete(*keys)
 
 
 @contextmanager

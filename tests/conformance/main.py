@@ -26,6 +26,7 @@ def parse_options() -> argparse.Namespace:
     add("--suites", nargs="+", metavar="NAME", help="default: all")
     add("-k", default="", metavar="TEXT", help="run only tests whose names contain this")
     add("--jobs", type=int, default=2, metavar="N", help="suites that run at once (default: 2)")
+    add("--shards", type=int, default=1, metavar="N", help="Plait's shards (default: 1)")
     add("--refresh", action="store_true", help="run on the real broker even if its results are cached")
     add("--peer-only", action="store_true", help="only record the real broker's results")
     options = parser.parse_args()
@@ -55,7 +56,9 @@ def check(name: str, python: Path, options: argparse.Namespace) -> tuple[str, bo
 
     def run(broker: str, pattern: str) -> Results:
         print(f"running {name} on {broker}; logs are in {runs / f'{name}-{broker}'}", file=sys.stderr)
-        results = run_isolated(options.protocol, name, broker, python, pattern, runs / f"{name}-{broker}")
+        results = run_isolated(
+            options.protocol, name, broker, python, pattern, runs / f"{name}-{broker}", options.shards
+        )
         if not pattern and broker == "peer" and not _passed(results):
             raise CompareFailed(f"no test of {name} passed on {plan.PEER}")
         return results

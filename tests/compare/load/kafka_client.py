@@ -26,8 +26,8 @@ class Client:
         self._admin.create_topics([topic])[name].result(TIMEOUT_S)
         self._created.append(name)
 
-    def writer(self, name, compression="none"):
-        return Writer(name, self._settings | {"compression.type": compression})
+    def writer(self, name, compression="none", settings=None):
+        return Writer(name, self._settings | {"compression.type": compression} | (settings or {}))
 
     def reader(self, name, partitions, settings):
         consumer = Consumer(self._settings | {"group.id": name, "enable.auto.commit": False} | settings)
@@ -55,12 +55,12 @@ class Writer:
         reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: self._errors.append(error)}
         self._producer = Producer(settings | reports | {"enable.idempotence": True, "batch.size": BATCH_BYTES})
 
-    def send(self, bodies):
+    def send(self, bodies, partition=-1):
         produce, name = self._producer.produce, self._name
         for body in bodies:
             while True:
                 try:
-                    produce(name, body)
+                    produce(name, body, None, partition)
                     break
                 except BufferError:
                     self._producer.poll(FULL_BUFFER_WAIT_S)

@@ -153,6 +153,24 @@ async def produce(client, name, *, size_bytes, compression, config=None):
     return run
 
 
+async def produce_spread(client, name, *, size_bytes, partitions, batch, in_flight):
+    """librdkafka sends batches of a fixed size to each partition in turn, with `in_flight` of them unconfirmed."""
+    client.create(name, partitions)
+    limits = {"batch.num.messages": batch, "queue.buffering.max.messages": batch * in_flight}
+    writer, bodies = client.writer(name, settings=limits), [os.urandom(size_bytes)] * batch
+
+    async def run(until_s):
+        count = 0
+        while perf_counter() < until_s:
+            for partition in range(partitions):
+                writer.send(bodies, partition)
+            count += partitions * batch
+        writer.flush()
+        return count, []
+
+    return run
+
+
 async def consume(client, name, *, size_bytes, compression, backlog_bytes):
     """One Kafka consumer reads a backlog from its beginning, again and again."""
     client.create(name, PARTITIONS)

@@ -1,0 +1,1 @@
+"""Simulations of hosts with several shards."""
