@@ -65,11 +65,15 @@ spec:
         - {protocol: TCP, port: sqs}
         - {protocol: TCP, port: redis}
         - {protocol: TCP, port: http}
+        # The shards' own native and Kafka ports
+        - {protocol: TCP, port: 5150, endPort: 5213}
+        - {protocol: TCP, port: 10092, endPort: 10155}
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: plait}
       ports:
         - {protocol: TCP, port: peer}
+        - {protocol: TCP, port: 6152, endPort: 6214}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -126,6 +130,8 @@ spec:
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
             - --name=$(POD_NAME)
             - --data=/data
+            # One per core that the pod may use; raise its resources with it (docs/operations/shards.md)
+            - --shards=1
             - --cluster-secret-file=/etc/plait/secret
           env:
             - name: POD_NAME

@@ -11,8 +11,8 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from plait.config.settings import Settings, fields, load
-from plait.serve import plan_startup
+from plait.config.settings import SHARDS_MAX, Settings, fields, load
+from plait.config.startup import plan_startup
 from tests.unit.deploy.kubernetes_helpers import MANIFESTS, ROOT, VERSIONS, named
 
 LABELS = {"app.kubernetes.io/name": "plait"}
@@ -105,8 +105,11 @@ def test_selectors_match_the_same_pods() -> None:
 
 def test_peer_port_is_restricted_to_cluster_pods() -> None:
     anyone, nodes = named("NetworkPolicy")["spec"]["ingress"]
-    assert [port["port"] for port in anyone["ports"]] == ["native", "amqp", "kafka", "sqs", "redis", "http"]
-    assert [port["port"] for port in nodes["ports"]] == ["peer"]
+    offset, last = Settings().shard_port_offset, SHARDS_MAX - 1
+    clients, peers = ([(port["port"], port.get("endPort")) for port in rule["ports"]] for rule in (anyone, nodes))
+    named_ports = [(name, None) for name in ("native", "amqp", "kafka", "sqs", "redis", "http")]
+    assert clients == [*named_ports, *((port + offset, port + offset + last) for port in (4150, 9092))]
+    assert peers == [("peer", None), (4151 + 2 * offset + 1, 4151 + 2 * offset + last)]
     assert nodes["from"] == [{"podSelector": {"matchLabels": LABELS}}]
 
 
