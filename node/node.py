@@ -59,6 +59,7 @@ from node.metadata.join import SHARD, JoinHandler, ask_members, join_cluster
 from node.metadata.peer_addresses import PeerAddresses
 from node.metadata.rejoin import AddressExchange, replace_initial_node
 from node.metadata.service import Metadata
+from node.metadata.siblings import Siblings
 from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, Health
 from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.status import StatusService
@@ -567,6 +568,7 @@ class Node:
             self._exclusives,
             status,
             topology,
+            Siblings(metadata.catalogue, peers, self._settings.shard),
             self.limits_reached,
         )
 

@@ -68,6 +68,7 @@ class Broker:
         exclusives: ExclusiveQueues,
         status: StatusService,
         topology: Topology,
+        siblings: Siblings,
         limits_reached: LimitLog,
     ) -> None:
         metadata = self._metadata = context.metadata
@@ -83,7 +84,7 @@ class Broker:
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id)
         self.topology = topology
-        self.siblings = Siblings(metadata.catalogue, context.peers)
+        self.siblings = siblings
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context)
         self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview)

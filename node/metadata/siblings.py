@@ -9,6 +9,7 @@ from typing import Any
 import cbor2
 
 from cluster.catalogue.machine import Catalogue
+from node.metadata.host import Shard
 from plait.wire.errors import PlaitError, Unavailable
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
@@ -21,13 +22,12 @@ TIMEOUT_MS = 2_000
 class Siblings:
     """Asks the host's other shards, and answers them (`Broker.siblings`)."""
 
-    def __init__(self, catalogue: Catalogue, peers: Peers) -> None:
+    def __init__(self, catalogue: Catalogue, peers: Peers, shard: Shard) -> None:
         self._catalogue = catalogue
         self._peers = peers
         self._node_id = peers.identity.node_id
         self._handlers: dict[str, Callable[..., Any]] = {}
-        own = catalogue.node(self._node_id)
-        self.number, self.count = (own.shard, own.shards) if own is not None else (0, 1)
+        self.number, self.count = shard.number, shard.count
         """This shard's number, and how many shards of the host serve clients."""
         peers.serve(CHANNEL, self._serve)
 

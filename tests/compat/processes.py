@@ -100,10 +100,10 @@ class Broker:
         self._process.kill()
         self._process.wait()
 
-    def start(self, version: Version) -> None:
+    def start(self, version: Version, *flags: str) -> None:
         self._ready_file.unlink(missing_ok=True)
         with self._log_file.open("a") as log:
-            self._process = version.spawn("plait", "serve", *self._flags, stderr=log)
+            self._process = version.spawn("plait", "serve", *self._flags, *flags, stderr=log)
 
     def stop(self) -> None:
         self._process.terminate()

@@ -35,6 +35,24 @@ def test_current_sdk_with_released_broker(release, tmp_path):
         assert broker.logged_errors() == []
 
 
+def test_shards_are_refused_until_every_node_is_upgraded(release, tmp_path):
+    shards = "--shards=2", "--shard-port-offset=0"
+    with three_nodes(release, tmp_path) as brokers:
+        for broker in brokers:
+            broker.ready()
+        brokers[0].stop()
+        brokers[0].start(CURRENT, *shards)
+        assert brokers[0].wait() == 1
+        assert "--shards 2 needs this version on every node" in (tmp_path / "node-1/log").read_text()
+        brokers[0].start(CURRENT)
+        for broker in brokers[1:]:
+            wait_until_replicated(brokers[0])
+            broker.stop()
+            broker.start(CURRENT, *(shards if broker is brokers[-1] else ()))
+            broker.ready()
+        assert len(brokers[-1].ready()["shards"]) == 2
+
+
 def test_every_feature_in_a_mixed_cluster(release, tmp_path):
     with three_nodes(release, tmp_path) as brokers:
         for broker in brokers:

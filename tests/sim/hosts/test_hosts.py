@@ -67,3 +67,13 @@ def test_hosts_change_their_shards_under_load_and_crashes(seed):
             load.cancel_scope.cancel()
 
     simulate(seed, [2] * (1, 3, 2, 4)[seed % 4], scenario)
+
+
+def test_a_host_with_most_of_the_shards_has_one_vote_on_the_time():
+    async def scenario(world):
+        await world.publish("jobs", 4, rounds=1)
+        world.clocks[1].step_wall(10 * 86_400_000)
+        await trio.sleep(7)
+        assert max(abs(node.clock.wall_ms() - world.clocks[2].wall_ms()) for node in world.nodes()) < 1_000
+
+    simulate(0, [4, 1, 1], scenario)

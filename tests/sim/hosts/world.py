@@ -21,7 +21,7 @@ from replication.storage.settings import StorageSettings
 from tests.integration.simulated_cluster import NATIVE_PORT, PEER_PORT, ClientStream
 from tests.sim.crash import Survival
 from tests.sim.disk import CrashHere, SimDisk
-from tests.sim.environment import sim_environment
+from tests.sim.environment import SimClock, sim_environment
 from tests.sim.network import Internet
 from tests.sim.pauses import NODE
 
@@ -70,7 +70,8 @@ class SimShard:
     async def _serve(self, nursery, disk):
         world = self.world
         network = world.internet.network(self.name)
-        environment = sim_environment(nursery, world.random.getrandbits(64), disk, network=network).environment
+        seed, clock = world.random.getrandbits(64), world.clocks[self.host]
+        environment = sim_environment(nursery, seed, disk, clock=clock, network=network).environment
         siblings = tuple(each.node_id for each in world.shards[self.host].values() if each is not self)
         settings = NodeSettings(
             storage=STORAGE,
@@ -95,6 +96,7 @@ class HostWorld:
         self.internet = Internet(self.new_random())
         self.counts = dict(enumerate(counts, 1))
         self.shards = {host: {} for host in self.counts}
+        self.clocks = {host: SimClock() for host in self.counts}
         self.confirmed = {}
         """The values that each queue has confirmed."""
         nursery.start_soon(self._watch)

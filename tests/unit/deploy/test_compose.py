@@ -8,6 +8,7 @@ from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
+import yaml
 
 from plait.config.secret import cluster_secret
 from plait.config.settings import load
@@ -95,3 +96,16 @@ def test_systemd_unit_has_valid_settings(tmp_path: Path) -> None:
     plan = plan_startup(load(["--config", str(file)], {}))
     assert plan.addresses.node_id == 1
     assert plan.secret == b"sixteen characters"
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_the_shards_file_publishes_the_ports_that_the_shards_advertise(node: str) -> None:
+    service = yaml.safe_load((ROOT / "deploy/compose/shards.yml").read_text())["services"][node]
+    settings = load([], variables(node) | service["environment"])
+    found, offset = plan_startup(settings).addresses, settings.shard_port_offset
+
+    def own(address: tuple[str, int]) -> str:
+        return f"{address[1] + offset}-{address[1] + offset + settings.shards - 1}"
+
+    listeners = (found.native, found.native_advertised), found.kafka["kafka"]
+    assert service["ports"] == [f"127.0.0.1:{own(advertised)}:{own(listen)}" for listen, advertised in listeners]

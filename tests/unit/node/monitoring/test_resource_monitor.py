@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
 import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
@@ -20,13 +21,14 @@ from node.monitoring.resource_monitor import (
 )
 from node.raft_groups.leadership_log import LeadershipLog
 from replication.runtime.environment import Environment, Memory
-from replication.storage.store import Store
+from replication.storage.store import StorageSettings, Store
 from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 
 class Disk:
     pressure = "none"
     wanted = (0, 0)
+    settings = StorageSettings()
     watchdog = SimpleNamespace(sample=lambda now_ns, has_peers: None, hung=False, backlogged=False)
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
@@ -54,11 +56,26 @@ class World:
         return Memory(self.used, 1_000)
 
 
-def watch(world: World, disk: Disk, pressure: NodePressure) -> ResourceMonitor:
+def watch(world: World, disk: Disk, pressure: NodePressure, shards: int = 1) -> ResourceMonitor:
     leaderships = LeadershipLog(alone=lambda: True)
     return ResourceMonitor(
-        cast(Environment, world), cast(Store, disk), pressure, leaderships, lambda: world.shared, shares_space=True
+        cast(Environment, world),
+        cast(Store, disk),
+        pressure,
+        leaderships,
+        lambda: world.shared,
+        shares_space=True,
+        shards=shards,
     )
+
+
+@pytest.mark.parametrize(("shards", "percent", "low_mib"), [(1, 10, 256), (2, 20, 256), (4, 40, 384)])
+async def test_shards_divide_the_memory_and_share_the_disk(autojump_clock, shards, percent, low_mib) -> None:
+    world, disk, pressure = World(), Disk(), NodePressure()
+    world.used = 60
+    with trio.move_on_after(1):
+        await watch(world, disk, pressure, shards).run()
+    assert (pressure.memory_percent, disk.wanted[0]) == (percent, low_mib << 20)
 
 
 async def test_memory_of_requests_and_garbage_does_not_block_for_ever(autojump_clock: MockClock) -> None:

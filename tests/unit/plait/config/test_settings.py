@@ -221,3 +221,10 @@ def test_http_listen_address(http: str, native: tuple[str, int], address: tuple[
 def test_invalid_http_address_is_rejected() -> None:
     with pytest.raises(SettingsError):
         http_address("nowhere", ("127.0.0.1", 4150))
+
+
+def test_shards_is_a_number_or_auto() -> None:
+    assert [load([f"--shards={text}"], {}).shards for text in ("3", " Auto")] == [3, "auto"]
+    for text in ("0", "65", "many", "1.5"):
+        with pytest.raises(SettingsError, match="expected auto or a number from 1 to 64"):
+            load([f"--shards={text}"], {})
