@@ -16,8 +16,8 @@ import cbor2
 
 from replication.machine.interface import NewerVersion
 
-MEMBERS_MAX = 16
-"""Maximum replicas in a group, including learners."""
+MEMBERS_MAX = 512
+"""Maximum replicas in a group, including learners. The catalogue has one on every node."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from cluster.model.features import FEATURES
 from cluster.model.nodes import NODES_MAX
 from cluster.placement.shards import shard_number
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound
+from replication.raft.membership import MEMBERS_MAX
 
 
 class World:
@@ -215,7 +216,7 @@ def test_invalid_shards_and_placements_are_refused():
 def test_thirty_hosts_of_sixteen_shards_fit_and_survive_a_snapshot():
     world = World(*[16] * 30)
     groups = world.create(160)
-    assert len(world.catalogue.nodes()) == 480
+    assert len(world.catalogue.assignment(METADATA_GROUP).nodes) == 480 <= NODES_MAX <= MEMBERS_MAX
     assert len(world.leaders(groups)) == 160
     restored = Catalogue()
     restored.restore(world.catalogue.snapshot())
