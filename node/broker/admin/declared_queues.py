@@ -11,13 +11,17 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
-from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
+from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_owner
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
 from node.rpc.queues import QueueCountsRpc
 from node.state.commands import usage
-from plait.wire.errors import InUse, NotFound, Unavailable
+from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
+from replication.runtime.promise import resolved
 
+CHANNEL = "exclusive-owner"
+"""Peer channel that asks whether the connection that owns an exclusive queue is open."""
+ASK_MS = 2_000
 DELETION_WAIT_MS = 10_000
 """How long a lookup waits for the automatic deletion of a queue to finish."""
 DELETION_POLL_MS = 5
@@ -48,6 +52,7 @@ class DeclaredQueues(BrokerService):
         super().__init__(context)
         self._admin = admin
         self._exclusives = exclusives
+        context.peers.serve(CHANNEL, lambda node, head, _: resolved(([exclusives.is_open(head[0])], ())))
 
     @spawned("queue-status")
     async def status(self, name: str, client: str, touch: bool) -> QueueStatus | None:
@@ -70,7 +75,7 @@ class DeclaredQueues(BrokerService):
                 with suppress(NotFound):
                     if (status := await self._count(topic, touch)) is not None:
                         return status
-            elif not self._exclusives.is_closing(owner):
+            elif not await self._is_closing(owner):
                 raise InUse(f"{name} is an exclusive queue that belongs to another connection")
             await clock.sleep_ms(pause_ms)
             pause_ms = min(2 * pause_ms, DELETION_POLL_MS_MAX)
@@ -90,6 +95,17 @@ class DeclaredQueues(BrokerService):
                 return False
             await self._admin.delete(name, topic_id).wait()
         return True
+
+    async def _is_closing(self, owner: str) -> bool:
+        """Ask the owner's node, because a client that reconnects may reach another node or shard."""
+        node, is_known = node_of_owner(owner), self._exclusives.is_closing(owner)
+        if is_known or node == self._metadata.node_id:
+            return is_known
+        try:
+            (is_open,), _ = await self._peers.call(node, CHANNEL, [owner], timeout_ms=ASK_MS).wait()
+        except PlaitError:  # an older version does not answer
+            return False
+        return not is_open
 
     async def _count(self, topic: Topic, touch: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""

@@ -93,7 +93,11 @@ class ExclusiveQueues(Actor):
 
     def is_closing(self, owner: str) -> bool:
         """Return whether a connection is known to be closed, or its node is unreachable."""
-        return owner in self._closed or not self._is_up(_node_of(owner))
+        return owner in self._closed or not self._is_up(node_of_owner(owner))
+
+    def is_open(self, owner: str) -> bool:
+        """Return whether a connection of this node is open."""
+        return owner in self._open
 
     def created(self, settings: Settings) -> None:
         """Schedule the deletion of a new exclusive queue if its connection closed while it was being created."""
@@ -120,11 +124,11 @@ class ExclusiveQueues(Actor):
         for name, since_ns in list(self._unreachable.items()):
             owned = self._catalogue.exclusive_queues.get(name, {}).values()
             pinned = [topic for topic in owned if pinned_node(topic.settings)]
-            if not pinned or not self._leads() or self._is_up(_node_of(name)):
+            if not pinned or not self._leads() or self._is_up(node_of_owner(name)):
                 del self._unreachable[name]
             elif (
                 now_ns - since_ns
-                >= (UNREACHABLE_MS if self._has_exited(_node_of(name)) else SILENT_MS) * 1_000_000
+                >= (UNREACHABLE_MS if self._has_exited(node_of_owner(name)) else SILENT_MS) * 1_000_000
             ):
                 for topic in pinned:
                     self._delete(name, topic, self._submit)
@@ -164,5 +168,5 @@ class ExclusiveQueues(Actor):
             self.post(None, always=True)
 
 
-def _node_of(owner: str) -> int:
+def node_of_owner(owner: str) -> int:
     return int(owner.partition(".")[0])

@@ -74,6 +74,15 @@ def test_an_exclusive_queue_takes_publishes_from_another_shard_and_is_locked_the
         other.basic_get(queue)
 
 
+@pytest.mark.parametrize("attempt", range(5))
+def test_the_name_of_an_exclusive_queue_is_free_on_every_shard_once_its_connection_has_failed(amqp_pair, attempt):
+    owner, other = amqp_pair if attempt % 2 else amqp_pair[::-1]
+    owner.queue_declare("mine", exclusive=True)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+        owner.basic_recover(requeue=False)
+    assert other.queue_declare("mine", exclusive=True).method.queue == "mine"
+
+
 def test_a_direct_reply_crosses_shards(amqp_pair):
     (client, server), replies = amqp_pair, []
     server.queue_declare("requests", durable=True)
