@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
+import trio
 from msgspec import UNSET, convert
 from msgspec.structs import replace
 
@@ -36,6 +38,7 @@ from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 
+LIST_WAIT_MS = 2_000
 PAGE_PARTITIONS = 500
 """Partitions after which a page of a list ends. Each takes about 1 kB in the response."""
 
@@ -147,19 +150,44 @@ class TopicAdmin(BrokerService):
     ) -> list[TopicInfo]:
         """List topics ("topic"), queues ("queue") or both (""), except internal ones.
 
-        The list is linearizable. The stats come from this node's replicas and may be stale. Unless `after_id`
-        is -1, only one page is returned: the next ones by id, with about PAGE_PARTITIONS partitions.
+        The list is linearizable. The stats may be stale: they come from this node's replicas, and otherwise
+        from the leaders. Unless `after_id` is -1, only one page is returned: the next ones by id, with about
+        PAGE_PARTITIONS partitions.
         """
         await self._metadata.read_barrier()
-        found, partitions = [], 0
+        found: list[TopicInfo] = []
+        page, partitions = [], 0
         later = [topic for topic in self._catalogue.topics() if topic.topic_id > after_id]
         async for topic in in_slices(self._clock, later):
             if not topic.internal and kind in ("", topic.kind) and is_visible(topic.name):
-                found.append(convert(describe_topic(topic, self._local_stats(topic)), TopicInfo))
+                page.append(topic)
                 partitions += len(topic.groups)
-                if after_id >= 0 and partitions >= PAGE_PARTITIONS:
-                    break
-        return found
+                if partitions >= PAGE_PARTITIONS:
+                    if after_id >= 0:
+                        break
+                    found += await self._describe_page(page)
+                    page, partitions = [], 0
+        return found + await self._describe_page(page)
+
+    async def _describe_page(self, topics: list[Topic]) -> list[TopicInfo]:
+        """A partition's figures stay unknown if it has no replica here and its leader does not answer in time."""
+        replicas, is_up = self._metadata.leader_hints.nodes_of, self._peers.is_up
+        pending = {
+            group: self._rpc.call(group, DescribeRpc())
+            for topic in topics
+            for group in topic.groups
+            if self._replicas.partition_of(group) is None and any(map(is_up, replicas(group)))
+        }
+        with trio.move_on_after(LIST_WAIT_MS / 1_000):
+            for each in pending.values():
+                with suppress(PlaitError):
+                    await each.wait()
+        remote = {group: each.result() for group, each in pending.items() if each.done and each.error is None}
+        described = []
+        async for topic in in_slices(self._clock, topics):
+            stats = [remote.get(*each) for each in zip(topic.groups, self._local_stats(topic), strict=True)]
+            described.append(convert(describe_topic(topic, stats), TopicInfo))
+        return described
 
     @spawned("subscriptions")
     async def subscriptions(self, name: str) -> list[SubscriptionInfo]:
