@@ -44,7 +44,7 @@ from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
 from replication.snapshots.throttle import Throttle
-from replication.storage.damage import Damage, StorageFailed
+from replication.storage.damage import WAL_CLOSED, Damage, StorageFailed
 from replication.storage.entry_batch import payload_bytes_of
 from replication.storage.log import GroupLog, HardState
 
@@ -358,7 +358,8 @@ class Group(Actor):
         """Take this replica out of service, leaving its data on disk."""
         if self.failure:
             return
-        _logger.error("replica fenced", group=self.group, reason=reason)
+        if not reason.endswith(WAL_CLOSED):  # the node is stopping
+            _logger.error("replica fenced", group=self.group, reason=reason)
         self.failure = reason
         term = self.term
         if self.core is not None:

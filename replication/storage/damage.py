@@ -26,6 +26,9 @@ INDEX_UNKNOWN = (1 << 63) - 1
 DamageKind = Literal["none", "repairable", "lost"]
 
 
+WAL_CLOSED = "the write-ahead log is closed"
+
+
 class StorageFailed(Exception):
     """A disk write or sync failed, or the data directory cannot be opened.
 

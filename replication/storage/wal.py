@@ -20,7 +20,7 @@ from msgspec import Struct, field
 
 from replication.runtime.environment import DISK_FULL, Buffer, Environment, File
 from replication.runtime.turn import Stage
-from replication.storage.damage import StorageFailed
+from replication.storage.damage import WAL_CLOSED, StorageFailed
 from replication.storage.settings import StorageSettings
 from replication.storage.wal_format import (
     BLOCK_HEADER_BYTES,
@@ -267,7 +267,7 @@ class Wal:
                 elif not self._start_write():
                     self._on_full(await self._rotate())
             self.closed = True
-            self.failed = StorageFailed("the write-ahead log is closed")
+            self.failed = StorageFailed(WAL_CLOSED)
         except OSError as error:
             raise self.fail(error)
         finally:
