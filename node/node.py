@@ -545,7 +545,6 @@ class Node:
             replicas,
             self.store,
             self.limits_reached,
-            self._settings.shard.native,
         )
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)

@@ -175,6 +175,8 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
                 settings.data, nursery, dedicated=True, reserved=link.reserved if link else None
             )
             environment = replace(environment, clock=ClusterClock(environment.clock))  # for the gateways too
+            if link is not None:
+                nursery.start_soon(link.send_heartbeats)
             metrics = MetricsCollector(environment, health)
             tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
             await nursery.start(tls.reload_forever)

@@ -242,6 +242,16 @@ class Catalogue:
         is_empty = node.state == "leaving" and not self._assignments.replicas_on(node.node_id)
         return is_empty and len(self.shards_of(node.node_id)) <= 1
 
+    def check_dispensable(self, shard: Node) -> None:
+        """Raise AlreadyExists if a shard whose data directory is gone had data that no other node has."""
+        for _, assignment in self._assignments.items() if shard.incarnation else ():
+            replica = assignment.replica_on(shard.node_id)
+            if replica is not None and replica.votes and len(assignment.voters) == 1:
+                raise AlreadyExists(
+                    f"shard {shard.shard} of host {shard.host} has the only replica of some partitions, but its "
+                    "data directory is missing or empty; restore it, or keep the rest with `plait recover`"
+                )
+
     def consumer_is_live(self, consumer: str) -> bool:
         """Return whether a consumer's node is alive and has not restarted since the consumer attached."""
         node_id, incarnation, _ = map(int, consumer.split("."))
@@ -353,23 +363,13 @@ class Catalogue:
             return existing
         self._check_version(command.features)
         if isinstance(command, AddShard):
-            self._check_replaceable(command)
+            for earlier in self.shards_of(command.host):
+                if earlier.shard == command.shard:
+                    self.check_dispensable(earlier)
         node = self._members.add(command, max(self.log_time_ms, command.log_time_ms))
         self._bump_version(command.log_time_ms)
         self._add_metadata_learner(node)
         return node
-
-    def _check_replaceable(self, command: AddShard) -> None:
-        """Raise AlreadyExists if an earlier shard with this number had data that no other node has."""
-        earlier = {node.node_id for node in self.shards_of(command.host) if node.shard == command.shard}
-        started = {node for node in earlier if self._members.find(node).incarnation}
-        for _, assignment in self._assignments.items() if started else ():
-            voting = {each.node for each in (*assignment.target, *assignment.leaving) if each.votes}
-            if len(assignment.voters) == 1 and voting & started:
-                raise AlreadyExists(
-                    f"shard {command.shard} of host {command.host} has the only replica of some partitions, but "
-                    "its data directory is empty; restore it, or keep the rest with `plait recover`"
-                )
 
     def _set_shards(self, command: SetShards) -> Node:
         first = self._members.with_shards(command)

@@ -66,6 +66,7 @@ class SetShards(Struct, frozen=True):
     host: int
     shards: int
     log_time_ms: int
+    shared_native: str = ""
 
 
 @command(CATALOGUE, 2)

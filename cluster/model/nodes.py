@@ -57,6 +57,8 @@ class Node(Struct, frozen=True):
     shard: int = 0
     shards: int = 1
     """How many shards the host should have."""
+    shared_native: str = ""
+    """For the first of several shards, the client address that they share."""
 
     @property
     def host_id(self) -> int:
@@ -65,7 +67,7 @@ class Node(Struct, frozen=True):
     def to_row(self) -> list[Any]:
         """Return the field values, without those of shards if they are unused, so that older nodes can read it."""
         row = list(astuple(self))
-        return row if self.shard or self.shards > 1 else row[:-3]
+        return row if self.shard or self.shards > 1 else row[:-4]
 
 
 class Nodes:
@@ -206,7 +208,7 @@ class Nodes:
             raise BadRequest(
                 f"a cluster has at most {NODES_MAX:,} shards, and its other hosts have {others:,}; lower --shards"
             )
-        return replace(first, shards=command.shards)
+        return replace(first, shards=command.shards, shared_native=command.shared_native[:ADDRESS_CHARACTERS_MAX])
 
     def put_host(self, first: Node) -> Node:
         """Store a host's first shard, and give the others its state. Surplus and replaced shards are leaving."""
@@ -227,7 +229,7 @@ class Nodes:
     def revive(self, node: Node) -> None:
         """Store a node as an active, live host without shards, even if it was removed."""
         self._removed.pop(node.node_id, None)
-        self.put(replace(node, state="active", dead=False, host=0, shard=0, shards=1))
+        self.put(replace(node, state="active", dead=False, host=0, shard=0, shards=1, shared_native=""))
 
     def put(self, node: Node) -> Node:
         self._nodes[node.node_id] = node

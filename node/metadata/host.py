@@ -22,11 +22,11 @@ class Shard(Struct, frozen=True):
     siblings: tuple[int, ...] = ()
     """The node ids of the host's other shards, as their data directories show."""
     native: str = ""
-    """The client address that the host's shards share."""
+    """The client address that the host's shards share, if there are several."""
 
 
 async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None:
-    """Record the host's shard count, if this is its first shard and the count has changed. Raises BadRequest."""
+    """Record the host's shard count, if this is its first shard and the count has changed. Raises PlaitError."""
     own = metadata.catalogue.node(metadata.node_id)
     if own is None:
         return
@@ -35,13 +35,16 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
             f"this is the data directory of shard {own.shard} of host {own.host_id}, not of shard {shard.number}; "
             "pass the host's directory to --data, and do not rename what is inside"
         )
-    while not own.shard and own.shards != shard.count:
+    for other in metadata.catalogue.shards_of(own.node_id):
+        if other.shard >= shard.count and other.node_id not in shard.siblings:
+            metadata.catalogue.check_dispensable(other)
+    while not own.shard and (own.shards, own.shared_native) != (shard.count, shard.native):
         if metadata.catalogue.features < LEVEL_7:
             raise BadRequest(
                 f"--shards {shard.count} needs this version on every node; start without it and finish the upgrade"
             )
         try:
-            await metadata.submit(SetShards(own.node_id, shard.count, clock.wall_ms()))
+            await metadata.submit(SetShards(own.node_id, shard.count, clock.wall_ms(), shard.native))
             return
         except PlaitError as error:
             if not error.retriable:

@@ -62,7 +62,7 @@ def host_status(shards: Sequence[Node], reports: Mapping[int, dict[str, Any]]) -
     status = {
         "node": first.node_id,
         "name": first.name,
-        "native": first.native,
+        "native": first.shared_native or first.native,
         "peer": first.peer,
         "rack": first.rack,
         "state": "dead" if all(node.dead for node in shards) else first.state,

@@ -55,10 +55,7 @@ class StatusService:
         replicas: Replicas,
         store: Store,
         limits: LimitLog,
-        shared_native: str = "",
     ) -> None:
-        """`shared_native` is the client address of the host, if that has several shards."""
-        self._shared = {"native": shared_native} if shared_native else {}
         self._clock = environment.clock
         self._memory = environment.memory
         self._tasks = environment.tasks
@@ -135,7 +132,6 @@ class StatusService:
             partitions.count(partition)
         self._led = led
         return {
-            **self._shared,
             "version": __version__,
             "stage": self._health.stage,
             "not_ready": self._health.readiness_failures(),

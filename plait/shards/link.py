@@ -17,6 +17,7 @@ from plait.wire.errors import OutcomeUnknown
 from replication.runtime.real import Reserved
 
 MESSAGE_BYTES_MAX = 1 << 16
+HEARTBEAT_S = 1.0
 SIBLINGS_S = 10.0
 """How long a stopping shard keeps serving the requests that the others forward."""
 
@@ -37,7 +38,11 @@ class Stopping(Struct, tag=True):
     is_removed: bool
 
 
-Message = Started | Removed | Stopping
+class Heartbeat(Struct, tag=True):
+    pass
+
+
+Message = Started | Removed | Stopping | Heartbeat
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +54,12 @@ class SupervisorLink:
     def send(self, message: Message) -> None:
         with suppress(OSError):  # the supervisor was killed, and so is this process
             self.connection.send(msgspec.json.encode(message))
+
+    async def send_heartbeats(self) -> None:
+        while True:
+            await trio.lowlevel.wait_writable(self.connection)  # the supervisor may be suspended
+            self.send(Heartbeat())
+            await trio.sleep(HEARTBEAT_S)
 
     async def wait_for_siblings(self, *, is_removed: bool) -> None:
         self.send(Stopping(is_removed))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 
 from plait.config.settings import SettingsError
@@ -25,18 +26,20 @@ class Ports:
         """The sockets on whose addresses a listener accepts, by its own address."""
         self._configured = configured
         self._offset = offset
+        self._owners: dict[int, str] = {}
+        """The setting that gave each port."""
         self.shared = {name: self._reserve(name, address) for name, address in configured.clients.items()}
         """The address of each client protocol."""
         self._peer = self._reserve_peer()
         self._http = configured.http
-        if self._http is not None and not self._http[1]:
-            self._http = self._reserve("http", self._http)
+        with suppress(OSError):  # the first shard reports it, and may run without HTTP
+            self._http = self._http and self._reserve("http", self._http)
         self.addresses = {number: self._of_shard(number, count) for number in numbers}
 
     def _reserve_peer(self) -> Address:
         try:
             return self._reserve("peer", self._configured.peer)
-        except OSError:
+        except (OSError, SettingsError):
             if not self._configured.peer_optional:
                 raise
         self._configured = replace(self._configured, peer=(self._configured.peer[0], 0))
@@ -95,8 +98,11 @@ class Ports:
             if not sockets:
                 raise OSError(errno.EADDRNOTAVAIL, "this system does not support the address family")
         except OSError as error:
+            if error.errno == errno.EADDRINUSE and port in self._owners:
+                flags = " and ".join(f"--{each.replace('_', '-')}" for each in (self._owners[port], setting))
+                raise SettingsError(f"{flags} both use port {port}; change one of them") from None
             raise OSError(error.errno, error.strerror, setting, None, join_address(*address)) from error
-        self.reserved[host, port] = sockets
+        self.reserved[host, port], self._owners[port] = sockets, setting
         return host, port
 
 

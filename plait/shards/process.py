@@ -34,6 +34,7 @@ class ShardProcess:
         self.connection: socket.socket | None = None
         self.ready: Ready | None = None
         self.is_stopping = False
+        self.missed_heartbeats = 0
         self.start_at_s = 0.0
         self._started_s = 0.0
         self._backoff_s = 0.0
@@ -51,6 +52,7 @@ class ShardProcess:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
             theirs.close()
         self.pid, self.connection, self._started_s = pid, ours, time.monotonic()
+        self.missed_heartbeats = 0
 
     def receive(self) -> Message | None:
         """Read one message, or None if the process has exited."""

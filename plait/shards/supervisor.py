@@ -26,12 +26,15 @@ from plait.config.ready import print_banner, remove_ready_file, write_ready_file
 from plait.config.settings import Settings
 from plait.config.startup import StartupPlan
 from plait.shards.count import has_joined, joined_shards, shard_folder
-from plait.shards.link import Message, Removed, Started, SupervisorLink
+from plait.shards.link import HEARTBEAT_S, Message, Removed, Started, Stopping, SupervisorLink
 from plait.shards.ports import Ports
 from plait.shards.process import SIGNALS, ShardProcess
 from plait.wire.addresses import join_address
 from plait.wire.errors import StorageDamaged
 from replication.runtime.real import RealDisk
+
+HUNG_HEARTBEATS = 60
+"""Missed heartbeats after which a shard is killed. Counting them, not time, spares a host that was suspended."""
 
 RunShard = Callable[[Settings, StartupPlan, SupervisorLink], int]
 
@@ -65,8 +68,12 @@ class Supervisor:
         signal.set_wakeup_fd(self._wakeup.fileno())
         for number in SIGNALS:
             signal.signal(number, lambda *_: None)
+        checked_s = time.monotonic()
         while self._exit_code is None or self._running():
-            timeout_s = self._start_due() if self._exit_code is None else None
+            if time.monotonic() - checked_s >= HEARTBEAT_S:
+                checked_s = time.monotonic()
+                self._kill_hung()
+            timeout_s = min(self._start_due() if self._exit_code is None else HEARTBEAT_S, HEARTBEAT_S)
             shards = {shard.connection: shard for shard in self._running() if shard.connection}
             for readable in select.select([self._signals, *shards], [], [], timeout_s)[0]:
                 if readable is self._signals:
@@ -81,7 +88,7 @@ class Supervisor:
 
     # Starting
 
-    def _start_due(self) -> float | None:
+    def _start_due(self) -> float:
         """Start the shards that are due, and return the time until the next one is."""
         for shard in self._shards.values():
             if not shard.pid and shard.start_at_s <= time.monotonic():
@@ -94,7 +101,7 @@ class Supervisor:
                         "cannot start a shard", shard=shard.number, why=str(error), retry_s=shard.back_off()
                     )
         waits = [shard.start_at_s - time.monotonic() for shard in self._shards.values() if not shard.pid]
-        return max(0, min(waits)) if waits else None
+        return max(0, min(waits, default=HEARTBEAT_S))
 
     def _start(self, process: ShardProcess) -> None:
         number, count, host = process.number, self._count, self._settings
@@ -108,7 +115,7 @@ class Supervisor:
         siblings = tuple(each.node_id for other, each in self._identities().items() if other != number)
         advertised = self._plan.addresses.native_advertised
         native = advertised and join_address(advertised[0], advertised[1] or self._ports.shared["native"][1])
-        shard = Shard(number, count, siblings, native or "")
+        shard = Shard(number, count, siblings, native if native and count > 1 else "")
         others = [self._signals, self._wakeup, *(each.connection for each in self._running() if each.connection)]
         process.start(
             lambda link: self._run_shard(settings, plan, SupervisorLink(shard, self._ports.reserved, link)), others
@@ -150,7 +157,16 @@ class Supervisor:
 
     # Events
 
+    def _kill_hung(self) -> None:
+        """A starting shard is spared, because recovery may block its event loop for long."""
+        for shard in self._running():
+            shard.missed_heartbeats += shard.ready is not None or self._exit_code is not None
+            if shard.missed_heartbeats == HUNG_HEARTBEATS:
+                _logger.error("shard is hung, and is killed", shard=shard.number)
+                shard.send_signal(signal.SIGKILL)
+
     def _on_message(self, shard: ShardProcess, message: Message | None) -> None:
+        shard.missed_heartbeats = 0
         if message is None:
             self._on_exit(shard, shard.reap())
         elif isinstance(message, Started):
@@ -161,7 +177,7 @@ class Supervisor:
                 if number and identity.node_id in message.node_ids:
                     self._drop(self._shards[number])
             self._announce()
-        else:
+        elif isinstance(message, Stopping):
             shard.is_stopping = True
             if message.is_removed and not shard.number:
                 self._stop(exit_codes.DONE)

@@ -39,7 +39,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     print_table([_node_row(node) for node in nodes], COLUMNS, title)
     for node in nodes:
         if shards := node.get("shards"):
-            print_line(f"node {node['node']} has {len(shards)} shards: {', '.join(map(_describe_shard, shards))}")
+            print_line(f"node {node['node']} has shards: {', '.join(map(_describe_shard, shards))}")
     lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
     if lagging:
         print()
@@ -147,7 +147,7 @@ def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:
 
 def _describe_shard(shard: Mapping[str, Any]) -> str:
     state = f"leads {shard['leads']:,}" if "leads" in shard else "unreachable"
-    return f"id {shard['node']} ({'leaving, ' if shard.get('leaving') else ''}{state})"
+    return f"{shard['shard']} is id {shard['node']} ({'leaving, ' if shard.get('leaving') else ''}{state})"
 
 
 def _lag_row(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:

@@ -18,8 +18,8 @@ from tests.integration.clusters import WAIT_S, free_port
 PROTOCOLS = ("amqp", "kafka", "sqs", "redis")
 
 
-def until(condition):
-    deadline_s = time.monotonic() + WAIT_S
+def until(condition, timeout_s=WAIT_S):
+    deadline_s = time.monotonic() + timeout_s
     while not (found := condition()):
         assert time.monotonic() < deadline_s, "timed out"
         time.sleep(0.02)

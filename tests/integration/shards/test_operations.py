@@ -41,8 +41,9 @@ def test_a_missing_directory_is_refused_if_it_had_the_only_copy(new_host):
     values = host.fill("events", 20)
     host.stop()
     (host.data / "shards/1").rename(host.data.parent / "away")
-    assert host.refuses(2) == 1
-    assert "shard 1 of host 1 has the only replica of some partitions" in host.log
+    assert [host.refuses(1), host.refuses(2)] == [1, 1]
+    errors = [line for line in host.log.splitlines() if line.startswith("plait:")]
+    assert ["shard 1 of host 1 has the only replica of some partitions" in line for line in errors] == [True] * 2
     shutil.rmtree(host.data / "shards/1")
     (host.data.parent / "away").rename(host.data / "shards/1")
     assert host.start(2).read("events") == values
@@ -70,6 +71,15 @@ def test_recover_includes_the_shards_and_reports_a_missing_one(new_host):
     kept = host.start(3).read("events")
     assert len(kept) == 20
     assert set(kept) < set(values)
+
+
+def test_lists_have_the_figures_of_every_shard(new_host):
+    host = new_host().start(2)
+    with host.connect() as client:
+        for number in range(4):
+            client.queue(f"jobs-{number}", partitions=1 + number % 2).publish(b"job")
+    rows = [line.split() for line in cli(host, "queue", "list").splitlines()]
+    assert [row[rows[0].index("BACKLOG")] for row in rows[1:]] == ["1"] * 4
 
 
 def test_a_backup_of_shards_restores_to_another_count(new_host, tmp_path):

@@ -71,6 +71,15 @@ def test_a_shard_that_cannot_start_is_retried_with_backoff_and_the_host_is_not_r
     assert host.read("events") == values
 
 
+@pytest.mark.verify
+def test_a_hung_shard_is_restarted(new_host):
+    host = new_host().start(2)
+    values, pid = host.fill("events", 8), host.signal_shard(1, signal.SIGSTOP)
+    until(lambda: pid not in host.pids, 3 * WAIT_S)
+    assert [each["shard"] for each in host.events("shard is hung, and is killed")] == [1]
+    assert host.read("events") == values
+
+
 def test_killing_the_supervisor_leaves_no_process_and_loses_nothing(new_host):
     host = new_host().start(2)
     values, pids = host.fill("events", 20), host.pids
@@ -114,6 +123,8 @@ def test_own_ports_follow_the_offset_in_listen_and_advertised_addresses(new_host
     with socket.create_server(("127.0.0.1", port + 71)):
         assert host.refuses(2) == 1
     assert f"{port + 71} is in use by another program; choose another address with --shard-port-offset" in host.log
+    assert host.refuses(2, "--redis", f"127.0.0.1:{port + 70}") == 2
+    assert f"--redis and --shard-port-offset both use port {port + 70}" in host.log
     host.start(2)
     assert [parse_address(each["native"])[1] for each in host.ready["shards"]] == [port + 70, port + 71]
     socket.create_connection(peer[1].getsockname()).close()

@@ -30,13 +30,15 @@ const NODE_COLUMNS = [
   { title: "Version", cell: (row) => text(row.version) },
 ];
 
-const describeShard = (shard) =>
-  `id ${shard.node}: ${shard.leaving ? "leaving, " : ""}${"leads" in shard ? `leads ${count(shard.leads)}` : "unreachable"}`;
+function describeShard(shard) {
+  const state = "leads" in shard ? `leads ${count(shard.leads)}` : "unreachable";
+  return `${shard.shard} is id ${shard.node} (${shard.leaving ? "leaving, " : ""}${state})`;
+}
 
 const SHARD_COLUMNS = [
   NODE_COLUMNS[0],
   { title: "Shards", number: true, cell: (row) => count(row.shards.length) },
-  { title: "Their node ids", cell: (row) => row.shards.map(describeShard).join("; ") },
+  { title: "Their node ids", cell: (row) => row.shards.map(describeShard).join(", ") },
 ];
 
 const LAGGING_COLUMNS = [
