@@ -6,7 +6,6 @@ from cluster.catalogue.machine import Catalogue
 from cluster.placement import placer, rebalance
 from cluster.placement.assignment import Assignment
 from cluster.placement.rebalance import ClusterLoad
-from node.metadata.controller import Controller
 from node.raft_groups.reassignment import Reassigner
 from node.replicas import Replicas
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
@@ -43,16 +42,7 @@ MUTANTS = (
         "node removed with its replicas",
         (),
         "A node that is to leave is removed at once: its replicas are still members, and nobody moves them.",
-        (
-            edit(Controller._check_nodes, (" and not self._catalogue.assignments.replicas_on(node.node_id)", "")),
-            edit(
-                Catalogue._remove_node,
-                (
-                    'node.state != "leaving" or self._assignments.replicas_on(node.node_id)',
-                    'node.state != "leaving"',
-                ),
-            ),
-        ),
+        (edit(Catalogue.is_removable, (" and not self._assignments.replicas_on(node.node_id)", "")),),
         Layer.FLEETS,
         ("remove", "join", "machine lost"),
     ),
