@@ -94,7 +94,8 @@ class ScriptedBroker:
         self.gone_clients: list[str] = []
         self.publisher = self.reader = self.consumers = self.offsets = self
         self.admin = ScriptedPart(self, "")
-        for part in ("cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver", "users"):
+        parts = ("backup", "cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver")
+        for part in (*parts, "transfers", "users"):
             setattr(self, part, ScriptedPart(self, part))
         self.access = AccessControl(Catalogue(), None, lambda: False, LimitLog(LimitCounts(), lambda: 0))
 

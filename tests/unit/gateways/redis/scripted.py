@@ -18,7 +18,7 @@ class Scripted:
         self.started = []
         """The promises of the commands that have started."""
         self.driver, node, env = Mock(), Mock(), Mock()
-        node.access.listeners = {}
+        node.access.listeners, node.siblings.count = {}, 1
         env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
         node.pressure = NodePressure()
         node.auth.new_login.return_value.required = login_required
