@@ -276,7 +276,12 @@ class Recovery:
             if each.has_end_of(group)
         }
         lost_voters = sum(node not in survivors for node in assignment.voters.values())
-        return not assignment.settled or 2 * lost_voters > len(assignment.voters)
+        if assignment.settled:
+            return 2 * lost_voters > len(assignment.voters)
+        intact = {each.identity.node_id for each in self._survivors if each.identity and not each.store.problems}
+        return not survivors or not intact.issuperset(
+            each.node for each in (*assignment.target, *assignment.leaving)
+        )
 
     def _warn_of_lag(self) -> None:
         if self._may_lag(METADATA_GROUP):
