@@ -11,6 +11,7 @@ import trio
 
 from replication.peers.protocol import CONTROL, Hello, Identity, encode_handshake
 from tests.chaos.wires import Wires, both
+from tests.integration.clusters import free_port
 
 
 @asynccontextmanager
@@ -28,7 +29,7 @@ async def wired() -> AsyncIterator[tuple[Wires, trio.SocketStream, trio.SocketSt
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, accept, listeners)
         own = listeners[0].socket.getsockname()
-        port = await wires.serve(nursery, "n2", own, lambda node, listener: f"n{node}")
+        await wires.serve(nursery, "n2", port := free_port(), own, lambda node, listener: f"n{node}")
         near = await trio.open_tcp_stream("127.0.0.1", port)
         hello = encode_handshake(Hello(Identity("cluster", 1, 1), 5, CONTROL, 2).to_header())
         await near.send_all(hello)
