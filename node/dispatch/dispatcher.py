@@ -253,9 +253,14 @@ class Dispatcher:
         return grants
 
     def holder_of(self, subscription: str, lease_id: int) -> Consumer | None:
-        """Return the attached consumer that holds a replicated lease, unless it is a receive request."""
+        """Return the consumer whose credit the ACK of a replicated lease may free early, if any.
+
+        With message groups, the next record must be chosen after the ACK, which may unblock a more urgent one.
+        """
         pool = self._pools.get(subscription)
         if pool is None or (lease := pool.shared.window.leases.by_id.get(lease_id)) is None:
+            return None
+        if pool.shared.window.attributes.records and len(pool.shared.window.attributes.groups):
             return None
         return pool.consumers.get(lease.consumer) if is_connection(lease.consumer) else None
 

@@ -294,3 +294,17 @@ async def test_delivery_options_survive_failover(tmp_path: Path) -> None:
             assert (await queue.backlog()).records == 1
     finally:
         brokers.kill_all()
+
+
+async def test_an_ack_unblocks_its_group_before_a_lower_priority_takes_the_credit(
+    plait_broker: PlaitBroker,
+) -> None:
+    async with plait_broker.connect() as client:
+        queue, seen = await client.queue("orders"), []
+        urgent = [plait.Message(b"a%d" % number, group="a", priority=5) for number in range(5)]
+        await queue.publish_many([plait.Message(b"low"), *urgent])
+        async with queue.consume(prefetch=1) as consumer:
+            while len(seen) < 6:
+                seen.append((message := await anext(consumer)).value)
+                await message.ack()
+        assert seen == [b"a0", b"a1", b"a2", b"a3", b"a4", b"low"]
