@@ -291,7 +291,8 @@ def _join_host(
     monitor = HostMonitor(metrics, node.broker.siblings, environment.tasks)
     if link.shard.number == 0:
         metrics.add_shards, node.health.of_shards = monitor.add_shards, monitor.failures
-        environment.tasks.spawn("removed shards", link.report_removals, node.metadata)
+        link.report_removed(node.metadata, link.shard.siblings)  # before their failed starts end the host
+        environment.tasks.spawn("removed shards", link.watch_removals, node.metadata)
     link.send(Started(ready))
 
 

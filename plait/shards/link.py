@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -66,12 +67,15 @@ class SupervisorLink:
         with trio.move_on_after(SIBLINGS_S):
             await trio.lowlevel.wait_readable(self.connection)
 
-    async def report_removals(self, metadata: Metadata) -> None:
-        """Name each shard of this host that leaves the cluster, so that the supervisor deletes its directory."""
-        catalogue, members = metadata.catalogue, set(self.shard.siblings)
+    def report_removed(self, metadata: Metadata, members: Iterable[int]) -> None:
+        """Name the shards that have left the cluster, so that the supervisor deletes their directories."""
+        if removed := sorted(filter(metadata.catalogue.node_was_removed, members)):
+            self.send(Removed(removed))
+
+    async def watch_removals(self, metadata: Metadata) -> None:
+        catalogue, members = metadata.catalogue, self.shard.siblings
         while True:
-            if removed := sorted(filter(catalogue.node_was_removed, members)):
-                self.send(Removed(removed))
-            members = {node.node_id for node in catalogue.shards_of(metadata.node_id)}
+            self.report_removed(metadata, members)
+            members = tuple(node.node_id for node in catalogue.shards_of(metadata.node_id))
             with suppress(OutcomeUnknown):
                 await metadata.wait_for_version(catalogue.version + 1)

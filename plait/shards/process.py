@@ -35,6 +35,8 @@ class ShardProcess:
         self.ready: Ready | None = None
         self.is_stopping = False
         self.missed_heartbeats = 0
+        self.start_failure = 0
+        """The exit code of a first start that failed."""
         self.start_at_s = 0.0
         self._started_s = 0.0
         self._backoff_s = 0.0

@@ -6,6 +6,7 @@ therefore share, and which is the same version after a restart.
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import shutil
@@ -80,6 +81,7 @@ class Supervisor:
                     self._on_signal(readable.recv(1)[0])
                 elif shards[readable].connection is readable:
                     self._on_message(shards[readable], shards[readable].receive())
+            self._stop_if_start_failed()
             self._release_stopping()
         return self._exit_code
 
@@ -187,7 +189,7 @@ class Supervisor:
             if code not in (exit_codes.DONE, -signal.SIGTERM):
                 self._exit_code = self._exit_code or (code if code > 0 else exit_codes.FAILED)
         elif code > 0 and not self._has_started:
-            self._stop(code)
+            shard.start_failure, shard.start_at_s = code, math.inf
         elif code == exit_codes.DONE:  # it was removed, or stopped by a signal
             _logger.info("shard stopped", shard=shard.number, restart_s=shard.back_off())
         else:
@@ -208,6 +210,12 @@ class Supervisor:
             self._exit_code = code
             remove_ready_file(self._settings)
             self._signal_all(signal.SIGTERM)
+
+    def _stop_if_start_failed(self) -> None:
+        """A further shard may have failed because it was removed, which the first one reports when it starts."""
+        for shard in self._shards.values():
+            if shard.start_failure and (not shard.number or self._shards[0].ready is not None):
+                self._stop(shard.start_failure)
 
     def _signal_all(self, number: int) -> None:
         for shard in self._shards.values():
@@ -235,5 +243,6 @@ class Supervisor:
         except OSError as error:
             _logger.error("cannot delete the directory of a removed shard", shard=shard.number, why=str(error))
         _logger.info("shard removed", shard=shard.number)
+        shard.start_failure, shard.start_at_s = 0, 0.0
         if shard.number >= self._count:
             del self._shards[shard.number]

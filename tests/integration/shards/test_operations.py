@@ -23,9 +23,13 @@ def cli(host, *arguments, code=0):
 
 def test_a_data_directory_gains_shards_and_gives_them_up(new_host):
     host = new_host().start(1)
-    values = host.fill("events", 60, partitions=6)
+    values, left_over = host.fill("events", 60, partitions=6), host.data.parent / "left-over"
     for count in (3, 2, 1):
         host.stop()
+        if count == 2:
+            shutil.copytree(host.data / "shards/2", left_over)
+        if count == 1:  # as if the host had crashed before it deleted the removed shard
+            left_over.rename(host.data / "shards/2")
         host.start(count)
         until(lambda: sorted(os.listdir(host.data / "shards")) == [str(n) for n in range(1, count)])  # noqa: B023 - called at once
         until(lambda: len(set(host.leaders("events")) - {0, None}) == count)  # noqa: B023 - called at once

@@ -63,7 +63,7 @@ class SimShard:
         except* (CrashHere, trio.ClosedResourceError):
             if not scope.cancel_called:
                 raise
-        except* plait.AlreadyExists:  # the supervisor is about to delete it
+        except* (plait.AlreadyExists, plait.BadRequest):  # the supervisor is about to delete it
             if not self.world.catalogue().node_was_removed(self.node_id):
                 raise
 
