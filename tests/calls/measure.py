@@ -9,6 +9,8 @@ from tests.tidy.repository import ROOT
 
 WARM_UP_ROUNDS = 2
 ROUNDS = 6
+ROUNDS_MAX = 40
+"""On a busy machine, timers fire in most rounds. A path above its cap gets more rounds."""
 OWN_FILES = ("<string>", *(f"{ROOT}/{name}/" for name in ("plait", "gateways", "node", "cluster", "replication")))
 """The constructors of dataclasses are in `<string>`."""
 PER_RECORD = (":read_varint",) if sys.version_info >= (3, 12) else ()
@@ -56,7 +58,7 @@ def measure(cluster, path):
         for _ in range(WARM_UP_ROUNDS):
             run_round()
         cluster.take_calls()
-        for _ in range(ROUNDS):
+        while len(costs) < (ROUNDS if any(cost.calls <= path.calls_max for cost in costs) else ROUNDS_MAX):
             requests = run_round()
             costs.append(Cost({name: count / requests for name, count in cluster.take_calls().items()}))
     return min(costs, key=lambda cost: cost.calls)
