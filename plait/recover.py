@@ -22,7 +22,7 @@ import trio
 from plait.config import exit_codes
 from plait.serve import use_server_packages
 from plait.shards.count import FOLDER as SHARDS
-from plait.shards.count import shard_folder, stored_shards
+from plait.shards.count import IDENTITY_FILES, shard_folder, stored_shards
 from plait.wire.errors import PlaitError
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 STAGING = "recovery.tmp"
 ARCHIVE = "before-recovery-{}"
-EXCHANGED = ("node.a", "node.b", "manifest", "life", "wal", "snapshots", "segments", SHARDS)
+EXCHANGED = (*IDENTITY_FILES, "manifest", "life", "wal", "snapshots", "segments", SHARDS)
 SPARE_BYTES = 64 << 20
 """Free space required in addition to the messages, for snapshots and the first WAL files."""
 

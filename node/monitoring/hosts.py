@@ -44,10 +44,10 @@ class HostMonitor:
 
     async def add_shards(self, own: Page) -> Page:
         """Return the host's metrics, in which each shard's samples have the label `shard`."""
-        page, health = Page(), self._collector.health
-        not_live, not_ready = await self.failures()
-        page.put(metrics.HEALTHY, int(not (not_live or health.liveness_failures())))
-        page.put(metrics.READY, int(not (not_ready or health.readiness_failures())))
+        page = Page()
+        not_live, not_ready = await self._collector.health.of_host()
+        page.put(metrics.HEALTHY, int(not not_live))
+        page.put(metrics.READY, int(not not_ready))
         others = await self._siblings.ask("metrics", timeout_ms=METRICS_MS)
         for number, rows in {0: own.to_rows(), **others}.items():
             page.put(metrics.SHARD_UP, int(rows is not None), str(number))

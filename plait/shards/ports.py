@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from plait.config.settings import SettingsError
-from plait.config.startup import OFFSET_SETTING, WILDCARD_HOSTS, Address, Addresses
+from plait.config.startup import OFFSET_SETTING, Address, Addresses
 from plait.wire.addresses import PORT_MAX, join_address
 
 LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -47,7 +47,7 @@ class Ports:
 
     def _of_shard(self, number: int, count: int) -> Addresses:
         configured, shared = self._configured, self.shared
-        found = replace(configured, **{name: shared.get(name) for name in ("amqp", "sqs", "redis")})  # type: ignore[arg-type]  # all are addresses
+        found = replace(configured, amqp=shared.get("amqp"), sqs=shared.get("sqs"), redis=shared.get("redis"))
         if number >= count:  # it only hands over its replicas
             found = replace(found, native=("127.0.0.1", 0), native_advertised=None, kafka={})
             found = replace(found, amqp=None, sqs=None, redis=None)
@@ -61,7 +61,7 @@ class Ports:
             advertised = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
             return replace(found, peer=self._peer, peer_advertised=advertised, http=self._http)
         step = 2 * self._offset + number
-        local = LOOPBACK[host] if host in WILDCARD_HOSTS else host
+        local = LOOPBACK.get(host, host)
         peer, advertised = self._own(configured.peer, configured.peer_advertised or (local, 0), step)
         found = replace(found, peer=peer, peer_advertised=advertised, peer_optional=False, http=None)
         return replace(found, standalone=False, initial=None, join=[(local, self._peer[1])])

@@ -21,7 +21,7 @@ import msgspec
 import structlog
 
 from node.metadata.host import Shard
-from node.metadata.identity import NodeIdentity, has_identity, read_identity
+from node.metadata.identity import NodeIdentity, read_identity
 from plait.config import exit_codes
 from plait.config.ready import print_banner, remove_ready_file, write_ready_file
 from plait.config.settings import Settings
@@ -49,8 +49,9 @@ class Supervisor:
         self._plan = plan
         self._count = count
         self._run_shard = run_shard
-        numbers = sorted({*range(count), *joined_shards(settings.data)})
-        if joined_shards(settings.data) and not has_joined(settings.data, 0):
+        joined = joined_shards(settings.data)
+        numbers = sorted({*range(count), *joined})
+        if joined and not has_joined(settings.data, 0):
             raise StorageDamaged(
                 "this data directory has shards, but lacks the files of the first one; restore them, run "
                 "`plait recover`, or empty the directory"
@@ -126,12 +127,11 @@ class Supervisor:
     def _identities(self) -> dict[int, NodeIdentity]:
         """Return the identity of each shard that is in the first one's cluster. A shard reports its own damage."""
         found: dict[int, NodeIdentity] = {}
+        data = self._settings.data
         for number in self._shards:
             with suppress(OSError, StorageDamaged):
-                if has_joined(self._settings.data, number):
-                    disk = RealDisk(shard_folder(self._settings.data, number))
-                    if has_identity(disk) and (identity := read_identity(disk)):
-                        found[number] = identity
+                if has_joined(data, number) and (identity := read_identity(RealDisk(shard_folder(data, number)))):
+                    found[number] = identity
         return {number: each for number, each in found.items() if 0 in found and each.cluster == found[0].cluster}
 
     def _announce(self) -> None:
