@@ -37,7 +37,7 @@ def stored_shards(data: str) -> list[int]:
     """Return the numbers of the shards, other than the first, that have a directory."""
     try:
         names = os.listdir(os.path.join(data, FOLDER))
-    except (FileNotFoundError, NotADirectoryError):
+    except OSError:  # the node explains a data directory that it cannot use
         return []
     return sorted(number for number in range(1, SHARDS_MAX) if str(number) in names)
 

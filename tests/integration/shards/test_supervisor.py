@@ -132,6 +132,13 @@ def test_own_ports_follow_the_offset_in_listen_and_advertised_addresses(new_host
         each.close()
 
 
+def test_a_data_directory_that_cannot_be_listed_gets_a_plain_error(new_host):
+    host = new_host()
+    host.data.symlink_to(host.data)
+    assert host.refuses(1) == 1
+    assert f"plait: cannot use {host.data}" in host.log
+
+
 def test_the_connection_limit_is_divided(new_host):
     host = new_host("--connections-max", "4").start(2)
     own = host.ready["shards"][1]["native"]
