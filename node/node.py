@@ -499,7 +499,7 @@ class Node:
 
     async def _open_replicas(self) -> None:
         environment, metadata = self._environment, self.metadata
-        self.replicas = Replicas(self.groups, self._context(), metadata.catalogue, metadata.broadcast_commit)
+        self.replicas = Replicas(self.groups, self._context(), metadata.catalogue)
         self.replicas.on_assignment = self._on_assignment
         metadata.on_change = self._apply_catalogue_change
         self.broker = self._make_broker()
@@ -650,11 +650,9 @@ class Node:
         self.broker.keys.reconcile(result)
         self.broker.strings.reconcile(result)
         if result is not None and isinstance(result.command, KeyCommand):
-            self.metadata.broadcast_commit()  # the node that forwarded the command waits for it
             return
         if result is None or isinstance(result.command, Definition | AccountCommand):
             self.broker.access.reconcile()
-            self.metadata.broadcast_commit()  # so that other nodes do not wait for a heartbeat to enforce it
         if result is None:
             self.replicas.apply_settings()
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):

@@ -71,16 +71,8 @@ class _LocalTopic(Struct):
 class Replicas:
     """Owns the partition and coordinator replicas on this node."""
 
-    def __init__(
-        self,
-        groups: GroupRegistry,
-        context: PartitionContext,
-        catalogue: Catalogue,
-        broadcast_commit: Callable[[], None],
-    ) -> None:
-        """`broadcast_commit` pushes catalogue changes to the followers if this node leads the catalogue."""
+    def __init__(self, groups: GroupRegistry, context: PartitionContext, catalogue: Catalogue) -> None:
         self._groups = groups
-        self._broadcast_commit = broadcast_commit
         self._context = context
         self._catalogue = catalogue
         self.clock_status = context.clock_status
@@ -152,7 +144,6 @@ class Replicas:
         value = result.value
         match result.command:
             case CreateTopic() | ResizeTopic() | ChangeTopic() | MoveStrings() if isinstance(value, Topic):
-                self._broadcast_commit()
                 await self._open(value)
             case Reassign(group) | CompleteReassignment(group):
                 if isinstance(value, Topic):
@@ -160,7 +151,6 @@ class Replicas:
                 self._drop_removed(group)
                 self.on_assignment(group)
             case DeleteTopic() if isinstance(value, Topic):
-                self._broadcast_commit()
                 self._close(value)
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -39,7 +38,6 @@ from cluster.model.commands import (
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import check_features
 from cluster.model.nodes import Node
-from cluster.model.redis_key_commands import KeyCommand
 from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
 from node.metadata.copier import CatalogueCopier
 from node.metadata.rpc import CatalogueRpc
@@ -65,8 +63,6 @@ JOIN_WARN_INTERVAL_MS = 5_000
 """Interval between warnings that the node cannot register."""
 CATCH_UP_MS = 5_000
 """Time limit for the local catalogue to catch up with the leader's version."""
-COMMIT_REQUEST_WAITS_MS = (3, 10, 30)
-"""How long a follower waits for an urgent change before each request for the leader's commit index."""
 
 
 class Metadata:
@@ -258,15 +254,6 @@ class Metadata:
         except OutcomeUnknown:  # a read changes nothing, so its outcome is never unknown
             raise Unavailable(f"{cause}; nothing was done; try again") from None
 
-    def broadcast_commit(self) -> None:
-        """Send the commit index to followers now, using a ReadIndex round, instead of with the next heartbeat.
-
-        Followers must open a new topic's groups in time for their first election.
-        """
-        group = self.replica.group
-        if self.replica.ready and group is not None:
-            group.read_index()
-
     # CommandMachine interface
 
     def apply_command(self, index: int, command: bytes) -> Result | None:
@@ -312,8 +299,6 @@ class Metadata:
         payload = encode_command(command)
         if leader:
             version, value, error = await self._rpc.submit(leader, payload)
-            if _is_urgent(command):
-                await self._request_commit(leader, version)
             await self.wait_for_version(version)
         else:
             result: Result = await self.replica.submit(payload).wait()
@@ -321,18 +306,6 @@ class Metadata:
         if error is not None:
             raise error
         return value
-
-    async def _request_commit(self, leader: int, version: int) -> None:
-        """Make the leader send its commit index again, with a ReadIndex round, until this node has `version`.
-
-        A follower that was not in the majority would otherwise wait for the next heartbeat.
-        """
-        for wait_ms in COMMIT_REQUEST_WAITS_MS:
-            with trio.move_on_after(wait_ms / 1_000):
-                await self.wait_for_version(version)
-                return
-            with suppress(PlaitError):
-                await self._rpc.read(leader)
 
     def _remote_leader(self) -> int:
         """Return the node id of the catalogue's leader, or 0 if the leader is this node or unknown."""
@@ -364,12 +337,6 @@ class Metadata:
     def _wake_waiters(self) -> None:
         while self._version_waiters and self._version_waiters[0][0] <= self.catalogue.version:
             heapq.heappop(self._version_waiters)[2].set()
-
-
-def _is_urgent(command: Command) -> bool:
-    """Return whether a command is for a key or perhaps a temporary queue, which wait for no election."""
-    is_exclusive = isinstance(command, CreateTopic) and bool(command.settings.get("exclusive"))
-    return is_exclusive or isinstance(command, DeleteTopic | KeyCommand)
 
 
 def _producer_id_base(cluster_id: str) -> int:

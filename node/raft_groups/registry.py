@@ -8,6 +8,7 @@ replicas have other log ids and re-encode their entries.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
@@ -116,7 +117,8 @@ class GroupRegistry:
             environment.random,
             self._peers,
             self.snapshots,
-            self._settings,
+            # Clients of every node wait until their own node has applied a change of the catalogue.
+            replace(self._settings, pushes_commit=True) if group == METADATA_GROUP else self._settings,
             self.leadership_log.on_role_change,
             self.throttle,
             essential=isinstance(machine, CommandReplica),

@@ -81,6 +81,7 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
     core.commit_to(index)
+    core.dirty |= core.settings.pushes_commit
     while core.uncommitted and core.uncommitted[0][0] <= index:
         core.uncommitted_bytes -= core.uncommitted.pop(0)[1]
     conf_change.committed(core, now_ns)
@@ -210,6 +211,8 @@ def flush(core: RaftCore) -> None:
                 or progress.mode is not ReplicationMode.REPLICATE
             ):
                 _send_log(core, progress, batches, last_index)
+        if core.settings.pushes_commit:
+            _push_commit(core)
 
 
 # ---- helpers
@@ -401,6 +404,14 @@ def _appends_replace_heartbeat(core: RaftCore, progress: Progress, previous_inde
 def _send_heartbeat(core: RaftCore, progress: Progress) -> None:
     commit = min(core.commit, progress.match)
     core.send(Heartbeat(core.replica, progress.replica, core.term, commit, core.reads.round))
+
+
+def _push_commit(core: RaftCore) -> None:
+    """Tell each follower that entries are committed, as soon as it has stored them."""
+    for progress in core.progress.values():
+        if (commit := min(core.commit, progress.match)) > progress.sent_commit:
+            progress.sent_commit = commit
+            _send_heartbeat(core, progress)
 
 
 def _confirm_reads(core: RaftCore) -> None:

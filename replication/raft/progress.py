@@ -56,7 +56,7 @@ class Progress:
         self.sequence = 0
         """Sequence number of the last append sent."""
         self.sent_commit = 0
-        """The commit index in the last append sent."""
+        """The commit index that was last sent in an append, or pushed."""
         self.confirmed_sequence = 0
         """Value of `sequence` when `match` last advanced. Tells stale rejections from real data loss."""
         self.paused_sequence = 0

@@ -37,6 +37,8 @@ class RaftSettings:
 
     Quiescing costs one round of messages, like a heartbeat, so waiting longer only slows nodes with many groups.
     """
+    pushes_commit: bool = False
+    """Whether each follower gets a new commit index at once, and not with the next append or heartbeat."""
     sleeps: bool = True
     """Whether idle groups quiesce, stopping their heartbeats and timers."""
     yields: bool = True

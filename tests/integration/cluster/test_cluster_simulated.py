@@ -8,6 +8,7 @@ import trio.abc
 
 import plait
 from plait.wire.errors import NotLeader, PlaitError
+from replication.raft.settings import RaftSettings
 from tests.integration.nodes import batch_of
 from tests.integration.simulated_cluster import (
     World,
@@ -118,3 +119,16 @@ async def _consume_through_a_cut(world: World) -> None:
 @pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_leases_of_isolated_node_are_released_when_it_reconnects(seed: int) -> None:
     simulate(seed, _consume_through_a_cut)
+
+
+@pytest.mark.parametrize("node_id", [1, 2, 3])
+def test_no_node_waits_for_a_heartbeat_to_learn_its_own_change(node_id):
+    async def scenario(world):
+        metadata, beat_s = world.nodes[node_id].metadata, RaftSettings().beat_ms / 1_000
+        await trio.sleep(5)
+        for number in range(20):
+            began_s = trio.current_time()
+            await metadata.create("queue", f"jobs-{number}", {}, 1 << 20)
+            assert trio.current_time() - began_s < beat_s / 2
+
+    simulate(0, scenario)

@@ -120,5 +120,6 @@ def _settings(random: Random) -> RaftSettings:
         uncommitted_bytes=random.choice((64 << 20, 2_000)),
         promotion_entries=random.choice((1_024, 2)),
         quiet_beats=random.choice((1, 5)),
-        sleeps=random.random() < 0.8,
+        sleeps=(draw := random.random()) < 0.8,
+        pushes_commit=draw < 0.2,
     )

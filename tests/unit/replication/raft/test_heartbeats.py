@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from replication.machine.interface import Proposal
 from replication.raft.messages import AppendResponse, Heartbeat
 from tests.unit.replication.raft.damage_helpers import leading
@@ -37,6 +39,16 @@ def test_the_next_heartbeat_carries_the_last_commit():
     propose(core, acknowledged_by=[2, 3])
     last = propose(core, acknowledged_by=[2, 3])
     assert next_heartbeats(core) == {2: last, 3: last}
+
+
+def test_a_pushed_commit_reaches_each_follower_once_it_has_the_entry():
+    core, _ = leading()
+    core.settings = replace(core.settings, pushes_commit=True)
+    index = propose(core, acknowledged_by=[2])
+    assert [(each.target, each.commit) for each in core.take().messages] == [(2, index)]
+    core.step(core.now_ns, AppendResponse(3, 1, core.term, core.progress[3].sequence, True, index, 0, 0, False))
+    assert [(each.target, each.commit) for each in core.take().messages] == [(3, index)]
+    assert core.take().messages == []
 
 
 def test_heartbeats_are_repeated_while_a_read_waits():
