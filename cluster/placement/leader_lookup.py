@@ -81,6 +81,11 @@ class LeaderTable:
             self._leaders[group] = Leader(node_id, term)
             self._terms[group] = term
 
+    def assume(self, group: int, node_id: int) -> None:
+        """Record that a node served a request, unless a leader is known. Any later term overrides it."""
+        if group not in self._leaders:
+            self._leaders[group] = Leader(node_id, self._terms.get(group, 0))
+
     def invalidate(self, group: int, term: int) -> None:
         """Invalidate the cached leader, unless it belongs to a later term."""
         if term >= self._terms.get(group, -1):

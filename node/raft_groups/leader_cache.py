@@ -1,4 +1,4 @@
-"""Cache of Raft group leaders, learned from local replicas and NotLeader hints."""
+"""Cache of Raft group leaders, learned from local replicas, responses and NotLeader hints."""
 
 from __future__ import annotations
 
@@ -38,6 +38,10 @@ class LeaderCache:
     def replicas(self, group: int) -> list[int]:
         """Return the other nodes that have a replica of the group, preferred leader first."""
         return [node for node in self._replicas_of(group) if node != self.node_id]
+
+    def on_served(self, group: int, node: int) -> None:
+        """Remember the node that a search found. A group's first choice may never send a hint."""
+        self._table.assume(group, node)
 
     def on_not_leader(self, group: int, node: int, error: NotLeader) -> None:
         """Update the cache from a NotLeader error and its leader hint."""

@@ -175,8 +175,7 @@ class RpcClient:
             else:
                 self._send(step.node, group, request, attempt)
             try:
-                promise.resolve(await attempt.wait())
-                return
+                result = await attempt.wait()
             except PlaitError as refusal:
                 if not is_transient(refusal) or (refusal.unknown and not request.IDEMPOTENT):
                     promise.reject(
@@ -184,6 +183,11 @@ class RpcClient:
                     )
                     return
                 error, unknown_outcome = refusal, unknown_outcome or _unknown_outcome(request, refusal)
+            else:
+                if step.node != self.leaders.node_id:
+                    self.leaders.on_served(group, step.node)
+                promise.resolve(result)
+                return
 
     def _known_leader(self, group: int) -> int:
         return self.leaders.node_id if self._leads(group) else self.leaders.node(group)

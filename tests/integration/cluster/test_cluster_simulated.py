@@ -7,6 +7,7 @@ import trio
 import trio.abc
 
 import plait
+from node.rpc.queues import QueueCountsRpc
 from plait.wire.errors import NotLeader, PlaitError
 from replication.raft.settings import RaftSettings
 from tests.integration.nodes import batch_of
@@ -130,5 +131,19 @@ def test_no_node_waits_for_a_heartbeat_to_learn_its_own_change(node_id):
             began_s = trio.current_time()
             await metadata.create("queue", f"jobs-{number}", {}, 1 << 20)
             assert trio.current_time() - began_s < beat_s / 2
+
+    simulate(0, scenario)
+
+
+def test_a_node_without_a_replica_remembers_the_leader_that_it_found():
+    async def scenario(world):
+        async with world.client() as client:
+            await client.queue("jobs", replicas=1)
+        await trio.sleep(5)
+        leader = world.leader("jobs")
+        other = world.nodes[leader % 3 + 1]
+        (group,) = other.metadata.catalogue.topic("jobs").groups
+        await other.rpc.call(group, QueueCountsRpc()).wait()
+        assert other.rpc.leaders.node(group) == leader
 
     simulate(0, scenario)
