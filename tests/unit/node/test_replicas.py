@@ -15,7 +15,7 @@ from node.replicas import Replicas, SubscriptionsChanged, _LocalTopic
 async def test_opening_topic_learns_of_a_new_subscription():
     topic = Mock(Topic, topic_id=7, kind="topic")
     partition = Mock(topic=topic, stopped=False)
-    replicas = Replicas(Mock(), Mock(), Mock(), Mock())
+    replicas = Replicas(Mock(), Mock(), Mock())
     replicas._topics[7] = _LocalTopic(topic, {0: partition}, ready=trio.Event())
     assert replicas.partitions(7) is None
 

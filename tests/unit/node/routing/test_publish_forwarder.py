@@ -63,7 +63,7 @@ class Node:
         context = self.queue.partition._context
         context.validator = self.validator = BatchValidator(self.tasks)
         groups = cast(GroupRegistry, SimpleNamespace(node_id=1))
-        self.replicas = Replicas(groups, context, Catalogue(), lambda: None)
+        self.replicas = Replicas(groups, context, Catalogue())
         self.replicas._by_group[1] = self.queue.partition
         leaders = LeaderCache(1, self.replicas.group, lambda group: [1])
         peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
