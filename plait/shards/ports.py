@@ -27,7 +27,7 @@ class Ports:
         self._configured = configured
         self._offset = offset
         self._owners: dict[int, str] = {}
-        """The setting that gave each port."""
+        """The flags that gave each port."""
         self.shared = {name: self._reserve(name, address) for name, address in configured.clients.items()}
         """The address of each client protocol."""
         self._peer = self._reserve_peer()
@@ -62,7 +62,7 @@ class Ports:
             return replace(found, peer=self._peer, peer_advertised=advertised, http=self._http)
         step = 2 * self._offset + number
         local = LOOPBACK.get(host, host)
-        peer, advertised = self._own(configured.peer, configured.peer_advertised or (local, 0), step)
+        peer, advertised = self._own("peer", configured.peer, configured.peer_advertised or (local, 0), step)
         found = replace(found, peer=peer, peer_advertised=advertised, peer_optional=False, http=None)
         return replace(found, standalone=False, initial=None, join=[(local, self._peer[1])])
 
@@ -73,21 +73,23 @@ class Ports:
         configured, shared = self._configured.clients[name], self.shared[name]
         if step is None:
             return shared, _advertised(advertised, configured, shared, 0)
-        own, advertised = self._own(configured, advertised, step)
+        own, advertised = self._own(name, configured, advertised, step)
         self.reserved[own] += self.reserved[shared]
         return own, advertised
 
-    def _own(self, configured: Address, advertised: Address | None, step: int) -> tuple[Address, Address | None]:
+    def _own(
+        self, name: str, configured: Address, advertised: Address | None, step: int
+    ) -> tuple[Address, Address | None]:
         host, port = configured
         if self._offset and port:
-            own = self._reserve(OFFSET_SETTING, _shifted(configured, step))
+            own = self._reserve(OFFSET_SETTING, _shifted(configured, step), f"{_flag(name)} plus ")
             return own, _advertised(advertised, configured, own, step)
         own = self._reserve(OFFSET_SETTING, (host, 0))
         return own, advertised and (advertised[0], own[1])
 
-    def _reserve(self, setting: str, address: Address) -> Address:
+    def _reserve(self, setting: str, address: Address, base: str = "") -> Address:
         """Bind every IP address of the host, and return the address with its port chosen."""
-        (host, port), sockets = address, []
+        (host, port), sockets, owner = address, [], base + _flag(setting)
         try:
             for family, *_, found in socket.getaddrinfo(
                 host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -99,11 +101,15 @@ class Ports:
                 raise OSError(errno.EADDRNOTAVAIL, "this system does not support the address family")
         except OSError as error:
             if error.errno == errno.EADDRINUSE and port in self._owners:
-                flags = " and ".join(f"--{each.replace('_', '-')}" for each in (self._owners[port], setting))
+                flags = f"{self._owners[port]} and {owner}"
                 raise SettingsError(f"{flags} both use port {port}; change one of them") from None
             raise OSError(error.errno, error.strerror, setting, None, join_address(*address)) from error
-        self.reserved[host, port], self._owners[port] = sockets, setting
+        self.reserved[host, port], self._owners[port] = sockets, owner
         return host, port
+
+
+def _flag(setting: str) -> str:
+    return "--" + setting.replace("_", "-")
 
 
 def _advertised(advertised: Address | None, configured: Address, bound: Address, step: int) -> Address | None:

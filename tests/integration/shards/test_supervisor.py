@@ -124,7 +124,7 @@ def test_own_ports_follow_the_offset_in_listen_and_advertised_addresses(new_host
         assert host.refuses(2) == 1
     assert f"{port + 71} is in use by another program; choose another address with --shard-port-offset" in host.log
     assert host.refuses(2, "--redis", f"127.0.0.1:{port + 70}") == 2
-    assert f"--redis and --shard-port-offset both use port {port + 70}" in host.log
+    assert f"--redis and --native plus --shard-port-offset both use port {port + 70}" in host.log
     host.start(2)
     assert [parse_address(each["native"])[1] for each in host.ready["shards"]] == [port + 70, port + 71]
     socket.create_connection(peer[1].getsockname()).close()
