@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from cluster.auth.passwords import derived_salt, is_imported, is_scram, parse_hash
 from cluster.auth.patterns import split_rules
 from cluster.auth.users import Permissions, User, Users
 from cluster.model.account_commands import (
@@ -16,6 +17,8 @@ from cluster.model.account_commands import (
     DeleteAccessKey,
     DeleteAccount,
     EnableAuthentication,
+    PutAccount,
+    UpgradePassword,
 )
 from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser, SetPermissions
 from plait.wire.errors import AlreadyExists, InUse, NotFound
@@ -49,6 +52,10 @@ class Accounts:
         user = self._users.get(name)
         return user.password if user is not None else ""
 
+    def upgrade_salt(self, imported_hash: str) -> bytes:
+        """Return the salt of the verifier that replaces a hash from RabbitMQ, so that all nodes make the same."""
+        return derived_salt(self.decoy_key, imported_hash)
+
     def apply(self, command: AccountCommand) -> bool:
         """Apply a command and return whether the state changed. A PlaitError leaves the state unchanged."""
         match command:
@@ -58,6 +65,11 @@ class Accounts:
                 return self._create(command)
             case ChangePassword(name, password_hash):
                 return self._put(name, password_hash, list(self._find(name).tags))
+            case PutAccount():
+                return self._put_account(command)
+            case UpgradePassword(name, imported_hash, password_hash):
+                is_unchanged = is_imported(imported_hash) and self.password_hash(name) == imported_hash
+                return is_unchanged and self._put(name, password_hash, list(self._find(name).tags))
             case DeleteAccount(name):
                 self._check_not_last_administrator(name, "deleted")
                 return self._users.delete(DeleteUser(name, 0))
@@ -87,6 +99,16 @@ class Accounts:
         raise AlreadyExists(
             f"user {command.name!r} already exists; to change its password, use `plait user passwd`"
         )
+
+    def _put_account(self, command: PutAccount) -> bool:
+        if ADMINISTRATOR not in command.tags:
+            self._check_not_last_administrator(command.name, "demoted")
+        given, stored = command.password_hash, self.password_hash(command.name)
+        # Importing a hash again must not undo its upgrade, which would lock out SCRAM clients.
+        is_upgraded = (
+            is_imported(given) and is_scram(stored) and parse_hash(stored).salt == self.upgrade_salt(given)
+        )
+        return self._put(command.name, stored if command.keep_password or is_upgraded else given, command.tags)
 
     def _change_administrator(self, user: User, administrator: bool) -> bool:
         if administrator:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import binascii
+import hashlib
 import hmac
 import re
 from base64 import b64decode
@@ -10,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from plait.wire.errors import BadRequest
-from plait.wire.passwords import ITERATIONS, ITERATIONS_MAX, SALT_BYTES
+from plait.wire.passwords import IMPORTED, ITERATIONS, ITERATIONS_MAX, SALT_BYTES, parse_imported
 
 HASH_CHARACTERS_MAX = 256
 KEY_BYTES = 32
@@ -42,8 +43,28 @@ def parse_hash(password_hash: str) -> Verifier:
 
 def check_hash(password_hash: str) -> str:
     """Validate and return a password hash. Raises BadRequest."""
-    parse_hash(password_hash)
+    (parse_imported if is_imported(password_hash) else parse_hash)(password_hash)
     return password_hash
+
+
+def is_imported(password_hash: str) -> bool:
+    return password_hash.startswith(IMPORTED)
+
+
+def is_scram(password_hash: str) -> bool:
+    return bool(password_hash) and not is_imported(password_hash)
+
+
+def matches_imported(password: str, password_hash: str) -> bool:
+    """Like RabbitMQ, this refuses the empty password whatever the hash."""
+    algorithm, salt, digest = parse_imported(password_hash)
+    found = hashlib.new(algorithm, salt + password.encode(errors="replace"), usedforsecurity=False).digest()
+    return hmac.compare_digest(found, digest) and bool(password)
+
+
+def derived_salt(key: bytes, source: str) -> bytes:
+    """Return a salt that reveals nothing about `source`. No user name gives a decoy the same one."""
+    return hmac.digest(key, b"\xff" + source.encode(), "sha256")[:SALT_BYTES]
 
 
 def check_new_hash(password_hash: str) -> str:

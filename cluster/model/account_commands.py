@@ -1,4 +1,4 @@
-"""Catalogue commands that turn authentication on and manage user accounts. They require feature level 6."""
+"""Catalogue commands that turn authentication on and manage user accounts."""
 
 from __future__ import annotations
 
@@ -77,6 +77,28 @@ class DeleteAccessKey(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 320, since=7)
+class PutAccount(SecretCommand, frozen=True):
+    """Create a user or replace its tags and password, unless that demotes the last administrator."""
+
+    name: str
+    password_hash: str
+    """A SCRAM verifier, a hash from RabbitMQ, or "" for no password."""
+    keep_password: bool
+    tags: list[str]
+    log_time_ms: int
+
+
+@command(CATALOGUE, 321, since=7)
+class UpgradePassword(SecretCommand, frozen=True):
+    """Replace a hash from RabbitMQ with a verifier of the same password, if the user still has that hash."""
+
+    name: str
+    imported_hash: str
+    password_hash: str
+    log_time_ms: int
+
+
 AccountCommand = (
     EnableAuthentication
     | CreateAccount
@@ -86,4 +108,6 @@ AccountCommand = (
     | ChangePermissions
     | CreateAccessKey
     | DeleteAccessKey
+    | PutAccount
+    | UpgradePassword
 )

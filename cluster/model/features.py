@@ -19,7 +19,8 @@ FEATURES = 7
    commit ActivateFeatures before it uses a level.
 6: logins, the gateways, backups, any text as a name, uncounted requeues, discard counters, flow control in bytes,
    and batches over 16 MiB decompressed.
-7: the original brokers' rules for queue length, priorities, compaction and publish order; shards.
+7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; RabbitMQ's
+   password hashes and consistent-hash exchanges.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

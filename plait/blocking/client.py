@@ -38,6 +38,7 @@ class Client(Wrapped[source.Client]):
     change_cluster_settings = call(source.Client.change_cluster_settings)
     delete = call(source.Client.delete)
     create_user = call(source.Client.create_user)
+    put_user = call(source.Client.put_user)
     users = call(source.Client.users)
     change_password = call(source.Client.change_password)
     set_administrator = call(source.Client.set_administrator)

@@ -44,6 +44,7 @@ from plait.client.users import (
     delete_key,
     grant,
     list_keys,
+    put_user,
     revoke,
     set_password,
 )
@@ -216,8 +217,23 @@ class Client:
         """Create a user. Only a salted hash of the password is sent. Raises AlreadyExists or NameInvalid."""
         await create_user(self._connection, name, password, administrator)
 
+    async def put_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        rabbitmq_hash: tuple[str, str] | None = None,
+        tags: Sequence[str],
+    ) -> None:
+        """Create a user, or replace its tags and any password given. An empty password disables password login.
+
+        `rabbitmq_hash` is `hashing_algorithm` and `password_hash` from RabbitMQ's definitions. Raises BadRequest,
+        NameInvalid, or InUse if the last administrator would lose the tag `administrator`.
+        """
+        await put_user(self._connection, name, password, rabbitmq_hash, tags)
+
     async def users(self) -> Sequence[dict[str, Any]]:
-        """List the users, each with `name`, `administrator` and `permissions`."""
+        """List the users, each with `name`, `administrator`, `permissions`, `tags` and `login`."""
         return (await self._connection.request(lambda: ListUsers(0), Listed)).items
 
     async def change_password(self, password: str, *, user: str | None = None) -> None:

@@ -22,10 +22,11 @@ from plait.wire.native.requests.users import (
     CreateUser,
     DeleteAccessKey,
     ListAccessKeys,
+    PutUser,
     SetPassword,
 )
 from plait.wire.native.responses import Empty, Listed
-from plait.wire.passwords import SALT_BYTES, hash_password
+from plait.wire.passwords import SALT_BYTES, hash_password, import_hash
 
 KEY_ID_PREFIX = "PLAK"
 Patterns = str | Sequence[str]
@@ -35,6 +36,24 @@ Patterns = str | Sequence[str]
 async def create_user(connection: Connection, name: str, password: str, administrator: bool) -> None:
     password_hash = await _hash(password)
     await connection.request(lambda: CreateUser(0, name, password_hash, administrator), Empty)
+
+
+async def put_user(
+    connection: Connection,
+    name: str,
+    password: str | None,
+    rabbitmq_hash: tuple[str, str] | None,
+    tags: Sequence[str],
+) -> None:
+    if isinstance(tags, str):
+        raise BadRequest(f"Expected a list of tags, got {tags!r:.100}; nothing was changed.")
+    password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else ""
+    if password:
+        password_hash = await _hash(password)
+    keep_password = password is None and rabbitmq_hash is None
+    await connection.request(lambda: PutUser(0, name, password_hash, keep_password, list(tags)), Empty)
+    if password and connection.login is not None and connection.login.user == name:
+        connection.login.password = password  # the broker now closes the connection
 
 
 async def set_password(connection: Connection, name: str | None, password: str) -> None:

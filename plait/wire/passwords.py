@@ -7,7 +7,7 @@ the first call imports scramp, so call these functions in a thread. Never log or
 from __future__ import annotations
 
 import hmac
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import pbkdf2_hmac, sha256
@@ -22,6 +22,11 @@ ITERATIONS_MAX = 1_000_000
 SALT_BYTES = 16
 PASSWORD_BYTES_MAX = 1_024
 """Maximum password length in UTF-8."""
+IMPORTED = "RABBITMQ$"
+"""The prefix of a hash from RabbitMQ. Base64 of a salt and of the digest of that salt and the password follows."""
+IMPORTED_SALT_BYTES = 4
+IMPORTED_ALGORITHMS = {16: "md5", 32: "sha256", 64: "sha512"}
+"""By the size of the digest."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -43,6 +48,28 @@ def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS) -> s
     keys = derive_keys(password, salt, iterations)
     salt_text, stored, server = (b64encode(each).decode() for each in (salt, keys.stored, keys.server))
     return f"{MECHANISM}${iterations}:{salt_text}${stored}:{server}"
+
+
+def import_hash(algorithm: str, encoded: str) -> str:
+    """Return the stored form of RabbitMQ's `hashing_algorithm` and `password_hash`. Raises BadRequest.
+
+    Old exports name no algorithm, so the size decides. An empty hash stays empty, which disables password login.
+    """
+    if not encoded:
+        return ""
+    found, salt, digest = parse_imported(IMPORTED + encoded.strip())
+    if algorithm.lower().removeprefix("rabbit_password_hashing_") not in ("", found):
+        raise BadRequest(f"the hashing algorithm is {algorithm!r:.100}, but the hash has the size of {found}")
+    return IMPORTED + b64encode(salt + digest).decode()
+
+
+def parse_imported(password_hash: str) -> tuple[str, bytes, bytes]:
+    """Return the algorithm, the salt and the digest. Raises BadRequest without revealing the hash."""
+    with suppress(ValueError, KeyError):
+        decoded = b64decode(password_hash.removeprefix(IMPORTED), validate=True)
+        salt, digest = decoded[:IMPORTED_SALT_BYTES], decoded[IMPORTED_SALT_BYTES:]
+        return IMPORTED_ALGORITHMS[len(digest)], salt, digest
+    raise BadRequest("the password hash is not RabbitMQ's salted SHA-256, SHA-512 or MD5 hash in base64")
 
 
 def normalize(text: str) -> str:

@@ -13,6 +13,13 @@ def create_user(session: Session, request: users.CreateUser, _: memoryview) -> N
     session.reply_empty(request.correlation, promise)
 
 
+@handles(users.PutUser)
+def put_user(session: Session, request: users.PutUser, _: memoryview) -> None:
+    password_hash = None if request.keep_password else request.password_hash
+    promise = session.broker.users.put_hashed(request.name, password_hash, request.tags)
+    session.reply_empty(request.correlation, promise.map(lambda _: None))
+
+
 @handles(users.ListUsers)
 def list_users(session: Session, request: users.ListUsers, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.users.names())

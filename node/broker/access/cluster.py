@@ -11,6 +11,7 @@ from node.broker.access.guard import GuardedService
 from node.broker.auth.permissions import Grant, NamespaceInfo, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
+from plait.wire.passwords import import_hash
 from replication.runtime.promise import Promise
 
 
@@ -37,12 +38,36 @@ class SessionUsers(GuardedService):
         self._guard.administer("create a user", name, administrator=administrator)
         return self._broker.users.create(name, password_hash, administrator)
 
+    def put(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        rabbitmq_hash: tuple[str, str] | None = None,
+        tags: Sequence[str],
+    ) -> Promise[bool]:
+        """Create or update a user, and return whether it is new. See `UserAdmin.put`.
+
+        `rabbitmq_hash` is (hashing_algorithm, password_hash), and counts only without `password`.
+        """
+        self._guard.administer("create or update a user", name, tags=list(tags))
+        password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else None
+        return self._broker.users.put(name, password, password_hash, tags)
+
+    def put_hashed(self, name: str, password_hash: str | None, tags: Sequence[str]) -> Promise[bool]:
+        """Like `put`, with a hash in its stored form."""
+        self._guard.administer("create or update a user", name, tags=list(tags))
+        return self._broker.users.put(name, None, password_hash, tags)
+
     def names(self) -> Promise[list[UserPermissions]]:
         self._guard.require_administrator("list users")
         grants_of = self._broker.permissions.grants_of
 
         def with_grants(users: list[UserInfo]) -> list[UserPermissions]:
-            return [UserPermissions(each.name, each.administrator, grants_of(each.name)) for each in users]
+            return [
+                UserPermissions(each.name, each.administrator, grants_of(each.name), each.tags, each.login)
+                for each in users
+            ]
 
         return self._broker.users.names().map(with_grants)
 

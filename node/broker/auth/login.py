@@ -8,20 +8,21 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable
 from dataclasses import astuple
+from functools import partial
 from typing import Any
 
 import structlog
 import trio
 
 from cluster.auth.access_keys import AccessKey
-from cluster.auth.passwords import Verifier, decoy, parse_hash
+from cluster.auth.passwords import Verifier, decoy, is_imported, is_scram, matches_imported, parse_hash
 from cluster.auth.principal import ANONYMOUS, Principal
 from cluster.auth.throttle import LoginThrottle
-from cluster.model.account_commands import EnableAuthentication
+from cluster.model.account_commands import EnableAuthentication, UpgradePassword
 from cluster.model.features import LEVEL_6
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
-from plait.wire.passwords import MECHANISM, derive_keys
+from plait.wire.passwords import MECHANISM, derive_keys, hash_password
 from replication.runtime.promise import Promise, spawn
 
 _logger = structlog.get_logger("plait.auth")
@@ -33,6 +34,10 @@ USER_CHARACTERS_MAX = 256
 CATCH_UP_S = 0.5
 """How long a login waits for the latest users before it uses this node's copy."""
 ENABLE_RETRY_MS = 200
+SCRAM_FIX = (
+    "SCRAM cannot check this user's password hash from RabbitMQ; log in once with AMQP, HTTP, Redis or "
+    "Kafka's PLAIN, or run `plait user passwd`"
+)
 
 
 class Authenticator(BrokerService):
@@ -48,8 +53,9 @@ class Authenticator(BrokerService):
         self._is_enabled_here = False
         self._mechanism: Any = None
         self._hashing = trio.Lock()
-        self._verified: dict[str, bytes] = {}
-        """A keyed digest of each user's last correct password, which saves hashing on repeated logins."""
+        self._verified: dict[str, tuple[bytes, tuple[str, ...]]] = {}
+        """A keyed digest of each user's last correct password and its hashes, which saves hashing it again."""
+        self._upgrading: set[str] = set()
 
     @property
     def required(self) -> bool:
@@ -129,19 +135,43 @@ class Authenticator(BrokerService):
                 "this node refuses clients until authentication is on, for which all nodes must be upgraded"
             )
 
-    async def verify(self, source: str, user: str, password: str) -> str:
-        """Return the user's password hash if `password` matches it, and otherwise "". Raises LimitReached."""
+    async def verify(self, source: str, user: str, password: str) -> tuple[str, ...]:
+        """Return the hashes that stand for `password`, or none if it is wrong. Raises LimitReached.
+
+        These are the user's hash and, if that is from RabbitMQ, the verifier that is about to replace it.
+        """
         async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
             self.check_rate(source, user)
             stored = self.accounts.password_hash(user)
             digest = hmac.digest(self.accounts.decoy_key, (stored + password).encode(), "sha256")
-            if not hmac.compare_digest(digest, self._verified.get(user, b"")):
-                verifier = parse_hash(stored) if stored else decoy(self.accounts.decoy_key, user)
-                if not await self._tasks.offload("auth", lambda: _matches(password, verifier)):
+            known, hashes = self._verified.get(user, (b"", ()))
+            if not hmac.compare_digest(digest, known):
+                if is_imported(stored):
+                    check = partial(_check_imported, password, stored, self.accounts.upgrade_salt(stored))
+                else:
+                    verifier = parse_hash(stored) if stored else decoy(self.accounts.decoy_key, user)
+                    check = partial(_check_scram, password, stored, verifier)
+                if not (hashes := await self._tasks.offload("auth", check)):
                     self.record_failure(source, user, "credentials")
-                    return ""
-                self._verified[user] = digest
-            return stored
+                    return ()
+                self._verified[user] = digest, hashes
+            if len(hashes) > 1 and user not in self._upgrading:
+                self._upgrading.add(user)
+                command = UpgradePassword(user, stored, hashes[1], self._clock.wall_ms())
+                self._tasks.spawn("upgrade password", self._upgrade, command)
+            return hashes
+
+    async def _upgrade(self, command: UpgradePassword) -> None:
+        """The login does not wait for this. If it fails, the user's next login repeats it."""
+        try:
+            await self._metadata.submit(command)
+        except PlaitError as error:
+            _logger.info("imported password hash not replaced yet", user=command.name, reason=error.message)
+        else:
+            if self.accounts.password_hash(command.name) == command.password_hash:
+                _logger.info("imported password hash replaced", user=command.name)
+        finally:
+            self._upgrading.discard(command.name)
 
     def check_rate(self, source: str, user: str) -> None:
         if wait_ms := self._throttle.wait_ms(source, user[:USER_CHARACTERS_MAX], self._now_ms()):
@@ -152,12 +182,12 @@ class Authenticator(BrokerService):
                 retry_after_ms=wait_ms,
             )
 
-    def record_failure(self, source: str, user: str, reason: str) -> None:
+    def record_failure(self, source: str, user: str, reason: str, **details: str) -> None:
         self.failures[reason] += 1
         user, now_ms = user[:USER_CHARACTERS_MAX], self._now_ms()
         if not self._throttle.wait_ms(source, user, now_ms):  # which also limits the log's growth
             self._throttle.failed(source, user, now_ms)
-            _logger.warning("login failed", user=user, source=source, reason=reason)
+            _logger.warning("login failed", user=user, source=source, reason=reason, **details)
 
     def record_success(self, source: str, user: str) -> None:
         self._throttle.succeeded(source, user)
@@ -170,7 +200,7 @@ class Authenticator(BrokerService):
 class Login:
     """The authentication state of one connection. After any error, the gateway must close the connection."""
 
-    __slots__ = ("_auth", "_current", "_hash", "_on_revoked", "_scram", "_source", "_user", "principal")
+    __slots__ = ("_auth", "_current", "_hashes", "_on_revoked", "_scram", "_source", "_user", "principal")
 
     def __init__(self, auth: Authenticator, source: str, on_revoked: Callable[[str], None]) -> None:
         self.principal: Principal = ANONYMOUS
@@ -178,7 +208,8 @@ class Login:
         self._source = source
         self._on_revoked = on_revoked
         self._user = ""
-        self._hash = ""
+        self._hashes: tuple[str, ...] = ()
+        """The login is valid while the user has one of these password hashes."""
         self._scram: Any = None
         self._current = False
         """Whether the user table was known to be up to date when the challenge was made."""
@@ -212,7 +243,9 @@ class Login:
         auth.check_rate(self._source, self._user)  # here, so that parallel connections get no extra guesses
         _allow_repeated_nonce(scram, client_final)
         if not (_accepts(scram.set_client_final, client_final) and self._hash_is_valid()):
-            auth.record_failure(self._source, self._user, "credentials")
+            # Only the log says so, because the client must not learn that the user exists.
+            details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(self._user)) else {}
+            auth.record_failure(self._source, self._user, "credentials", **details)
             raise self._refusal()
         self._admit()
         return str(scram.get_server_final())
@@ -226,8 +259,8 @@ class Login:
             self.skip()
             return
         await self._catch_up()
-        password_hash = await self._auth.verify(self._source, user, password)
-        self._user, self._hash = user, password_hash
+        hashes = await self._auth.verify(self._source, user, password)
+        self._user, self._hashes = user, hashes
         if not self._hash_is_valid():
             raise self._refusal()
         self._admit()
@@ -274,20 +307,30 @@ class Login:
 
     def _look_up(self, user: str) -> tuple[Any, ...]:
         accounts = self._auth.accounts
-        self._user, self._hash = user, accounts.password_hash(user)
+        stored = accounts.password_hash(user)
+        self._user, self._hashes = user, (stored,) if is_scram(stored) else ()
         fallback = decoy(accounts.decoy_key, user)  # for every user, so that the timing is similar
-        return astuple(parse_hash(self._hash) if self._hash else fallback)
+        return astuple(parse_hash(stored) if self._hashes else fallback)
 
     def _hash_is_valid(self) -> bool:
-        return bool(self._hash) and self._hash == self._auth.accounts.password_hash(self._user)
+        return self._auth.accounts.password_hash(self._user) in self._hashes
 
 
-def _matches(password: str, verifier: Verifier) -> bool:
+def _check_scram(password: str, stored: str, verifier: Verifier) -> tuple[str, ...]:
     try:
         keys = derive_keys(password, verifier.salt, verifier.iterations)
     except BadRequest:
-        return False
-    return hmac.compare_digest(keys.stored, verifier.stored_key)
+        return ()
+    return (stored,) if stored and hmac.compare_digest(keys.stored, verifier.stored_key) else ()
+
+
+def _check_imported(password: str, stored: str, salt: bytes) -> tuple[str, ...]:
+    hashes: tuple[str, ...]
+    try:
+        hashes = stored, hash_password(password, salt)  # also for a wrong one, so that the timing is as usual
+    except BadRequest:  # SCRAM prohibits this password, so the imported hash stays
+        hashes = (stored,)
+    return hashes if matches_imported(password, stored) else ()
 
 
 def _import_mechanism() -> Any:

@@ -38,6 +38,9 @@ class UserPermissions(Struct, frozen=True):
     name: str
     administrator: bool
     permissions: list[Grant]
+    tags: list[str]
+    login: str
+    """See `UserInfo`."""
 
 
 class NamespaceInfo(Struct, frozen=True):

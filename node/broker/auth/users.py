@@ -1,14 +1,15 @@
-"""User administration (`Broker.users`). Passwords arrive as hashes."""
+"""User administration (`Broker.users`)."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec import Struct
 
 from cluster.auth.access_keys import check_key
 from cluster.auth.accounts import ADMINISTRATOR
-from cluster.auth.passwords import check_new_hash
+from cluster.auth.passwords import check_hash, check_new_hash, derived_salt, is_imported, is_scram, parse_hash
 from cluster.model.account_commands import (
     AccountCommand,
     ChangeAdministrator,
@@ -17,17 +18,21 @@ from cluster.model.account_commands import (
     CreateAccount,
     DeleteAccessKey,
     DeleteAccount,
+    PutAccount,
 )
 from cluster.model.field_tables import check_short_text
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
-from plait.wire.passwords import normalize
+from plait.wire.passwords import hash_password, normalize
 from replication.runtime.promise import Promise
 
 
 class UserInfo(Struct, frozen=True):
     name: str
     administrator: bool
+    tags: list[str]
+    login: str
+    """How the password is stored: "scram", "imported" (RabbitMQ's hash, which SCRAM cannot use) or "none"."""
 
 
 class AccessKeyInfo(Struct, frozen=True):
@@ -42,12 +47,34 @@ class UserAdmin(BrokerService):
         command = CreateAccount(name, check_new_hash(password_hash), administrator, self._clock.wall_ms())
         return self._spawn("create user", self._create(command))
 
+    @spawned("put user")
+    async def put(self, name: str, password: str | None, password_hash: str | None, tags: Sequence[str]) -> bool:
+        """Create or update a user, and return whether it is new. Without a password or hash, it keeps its own.
+
+        An empty one disables password login. Fails with NameInvalid, BadRequest, LimitReached, or InUse for the
+        last administrator.
+        """
+        await self._metadata.read_barrier()
+        if is_new := not self._catalogue.accounts.exists(name):
+            await self._check_name(name)
+        if password is not None:
+            password_hash = password and await self._hash(name, password)
+        elif password_hash:
+            (check_hash if is_imported(password_hash) else check_new_hash)(password_hash)
+        await self._submit(
+            PutAccount(name, password_hash or "", password_hash is None, list(tags), self._clock.wall_ms())
+        )
+        return is_new
+
     @spawned("list users")
     async def names(self) -> list[UserInfo]:
         """List the users, sorted by name."""
         await self._metadata.read_barrier()
         users = sorted(self._catalogue.definitions.users.all(), key=lambda user: user.name)
-        return [UserInfo(user.name, ADMINISTRATOR in user.tags) for user in users]
+        return [
+            UserInfo(user.name, ADMINISTRATOR in user.tags, list(user.tags), _login(user.password))
+            for user in users
+        ]
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
@@ -84,12 +111,32 @@ class UserAdmin(BrokerService):
         return self._spawn("delete access key", self._submit(command))
 
     async def _create(self, command: CreateAccount) -> None:
-        name = check_short_text("user name", command.name, 1)
+        await self._check_name(command.name)
+        await self._submit(command)
+
+    async def _hash(self, name: str, password: str) -> str:
+        """Return the stored hash if the password is the same, so that the user's connections stay open."""
+        accounts = self._catalogue.accounts
+        stored = accounts.password_hash(name)
+        unique = f"{name} {self._clock.wall_ms()} {self._clock.monotonic_ns()}"
+        salt = derived_salt(accounts.decoy_key, unique)
+
+        def work() -> str:
+            is_same = is_scram(stored) and hash_password(password, parse_hash(stored).salt) == stored
+            return stored if is_same else hash_password(password, salt)
+
+        return await self._tasks.offload("auth", work)
+
+    async def _check_name(self, name: str) -> None:
+        check_short_text("user name", name, 1)
         normal = await self._tasks.offload("auth", partial(normalize, name))
         if normal != name:  # SCRAM normalizes the name, so this user could never log in
             fix = f"use {normal!r}" if normal else "remove emoji and other characters that it prohibits"
             raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
-        await self._submit(command)
 
     async def _submit(self, command: AccountCommand) -> None:
         await self._metadata.submit(command)
+
+
+def _login(password_hash: str) -> str:
+    return "scram" if is_scram(password_hash) else "imported" if password_hash else "none"

@@ -82,8 +82,17 @@ async def revoke(
 
 def print_users(users: Sequence[Mapping[str, Any]]) -> None:
     """Print one row for each user and namespace."""
-    rows = [{**user, **row} for user in users for row in _rows(user["permissions"]) or [{}]]
-    print_table(rows, ("name", "administrator", "namespace", *RIGHTS))
+    rows = [
+        {**user, "login": user.get("login"), "tags": ", ".join(user.get("tags", ())) or None, **row}
+        for user in users
+        for row in _rows(user["permissions"]) or [{}]
+    ]
+    print_table(rows, ("name", "administrator", "namespace", *RIGHTS, "login", "tags"))
+    if any(user.get("login") == "imported" for user in users):
+        print(
+            "A user with an imported login cannot use SCRAM, which the SDK and this command need, until it\n"
+            "logs in once with AMQP, HTTP, Redis or Kafka's PLAIN, or gets a password from `plait user passwd`."
+        )
 
 
 def _report(options: Options, user: str, permissions: Sequence[Mapping[str, Any]]) -> None:

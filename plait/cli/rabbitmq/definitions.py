@@ -28,6 +28,8 @@ class User(Struct):
     name: str
     password: str | None = None
     """Only in files that were not exported but written for `load_definitions`."""
+    password_hash: str | None = None
+    hashing_algorithm: str | None = None
     tags: list[str] | str = []
     limits: Any = None
 

@@ -1,10 +1,11 @@
 """Requests for logging in and managing users."""
 
+from collections.abc import Sequence
 from dataclasses import field
 from typing import Annotated
 
 from plait.wire.native.declaration import Request, request
-from plait.wire.native.fields import text
+from plait.wire.native.fields import text, texts
 
 OPTION_SCRAM = "scram"
 """HELLO option: SCRAM's client-first-message, or "" from a client without credentials."""
@@ -24,6 +25,16 @@ class CreateUser(Request):
     name: str
     password_hash: str = field(repr=False)
     administrator: bool
+
+
+@request(111, "PUT_USER")
+class PutUser(Request):
+    """Create or update a user. The hash may be from RabbitMQ, or empty for no password."""
+
+    name: str
+    password_hash: str = field(repr=False)
+    keep_password: bool
+    tags: Annotated[Sequence[str], texts(100)]
 
 
 @request(92, "LIST_USERS", read_only=True)
