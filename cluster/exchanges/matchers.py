@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import msgspec
 
 from cluster.exchanges.binding import Binding
+from cluster.exchanges.consistent_hash import CONSISTENT_HASH, HashMatcher
 
 HeaderValues = Mapping[str, bytes | None]
 MATCH = "x-match"
@@ -149,4 +150,5 @@ MATCHERS: dict[str, type[Matcher]] = {
     "fanout": FanoutMatcher,
     "topic": TopicMatcher,
     "headers": HeadersMatcher,
+    CONSISTENT_HASH: HashMatcher,
 }

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct, field
 
+from cluster.exchanges.consistent_hash import HashMatcher, hashed_value, hashes_headers
 from cluster.exchanges.matchers import HeaderValues
 from cluster.exchanges.table import DELAYED_TYPE, Exchange, Exchanges
 
@@ -26,8 +27,12 @@ def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], he
         matching = exchange.matching
         found.reads_headers |= matching == "headers"
         matcher = exchanges.bindings.matcher(exchange.host, exchange.name, matching)
-        keys = routing_keys if matching in ("direct", "topic") else ("",)
-        bindings = [binding for key in keys for binding in matcher.match(key, headers)]
+        if isinstance(matcher, HashMatcher) and hashes_headers(exchange.arguments):
+            found.reads_headers = True
+            bindings = matcher.pick(hashed_value(exchange.arguments, headers))
+        else:
+            keys = routing_keys if matching in ("direct", "topic") else routing_keys[:1] or ("",)
+            bindings = [binding for key in keys for binding in matcher.match(key, headers)]
         onward = [exchange.alternate] if exchange.alternate and not bindings else []
         for binding in bindings:
             if binding.to == "queue":

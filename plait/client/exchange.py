@@ -15,7 +15,7 @@ from plait.wire.batch.checks import too_large
 from plait.wire.native.requests.exchanges import Bind, DeleteExchange, ListBindings, PublishToExchange, Unbind
 from plait.wire.native.responses import Described, Empty, Listed
 
-ExchangeType = Literal["direct", "fanout", "topic", "headers", "x-delayed-message"]
+ExchangeType = Literal["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"]
 
 
 class Named(Protocol):

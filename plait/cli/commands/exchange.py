@@ -29,6 +29,7 @@ class BindingFlags:
     ----------
     routing_key
         Routing key to match. In a topic exchange, * matches one word and # any number of words.
+        In a consistent-hash exchange, it is the weight.
     argument
         Header to match in a headers exchange, or x-match=any. Repeatable.
     to_exchange
@@ -66,7 +67,7 @@ async def declare(
     internal
         Accept messages only from other exchanges.
     argument
-        alternate-exchange=NAME or x-delayed-type=TYPE. Repeatable.
+        alternate-exchange=NAME, x-delayed-type=TYPE, hash-header=NAME or hash-property=NAME. Repeatable.
     """
     arguments = _arguments(argument)
     await client.exchange(name, type_, auto_delete=auto_delete, internal=internal, arguments=arguments)

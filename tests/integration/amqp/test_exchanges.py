@@ -2,6 +2,7 @@
 
 from decimal import Decimal
 
+import pika
 import pytest
 from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker
@@ -70,3 +71,45 @@ def test_the_blocking_sdk_shares_exchanges_with_amqp_clients(broker, channel):
         message = next(iter(queue.consume()))
         assert (message.value, dict(message.headers)["plait.routing-key"]) == (b"from pika", b"key")
         assert events.publish({"id": 1}) == 1
+
+
+@pytest.mark.parametrize("source", ["routing key", "header", "correlation_id", "message_id", "timestamp"])
+def test_consistent_hash_reads_the_key_from_its_source(broker, channel, source):
+    arguments = {"routing key": {}, "header": {"hash-header": "h"}}.get(source, {"hash-property": source})
+    channel.confirm_delivery()
+    with broker.native() as client:
+        by_key = client.exchange("by-key", "x-consistent-hash")
+        channel.exchange_declare("x", "x-consistent-hash", arguments=arguments)
+        for queue in "abc":
+            channel.queue_declare(queue, durable=True)
+            channel.queue_bind(queue, "x", "1")
+            by_key.bind(queue, "1")
+        for number in range(20):
+            key = str(number)
+            given = {"header": {"headers": {"h": key}}, "timestamp": {"timestamp": number}, "routing key": {}}
+            properties = pika.BasicProperties(content_type="a/b", priority=1, **given.get(source, {source: key}))
+            channel.basic_publish("x", "same" if arguments else key, key.encode(), properties)
+            assert by_key.publish(key.encode(), key) == 1
+    for queue in "abc":
+        bodies = list(iter(lambda queue=queue: channel.basic_get(queue, auto_ack=True)[2], None))
+        assert bodies
+        assert all(bodies.count(body) == 2 for body in bodies)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "weight", "text"),
+    [
+        ({}, "0", "its weight"),
+        ({}, "", "its weight"),
+        ({"hash-header": 1}, "1", "must be a header name"),
+        ({"hash-property": "type"}, "1", "Unsupported property: type"),
+        ({"hash-header": "h", "hash-property": "timestamp"}, "1", "mutually exclusive"),
+    ],
+)
+def test_consistent_hash_refuses_invalid_arguments_and_weights(channel, arguments, weight, text):
+    def declare_and_bind():
+        channel.exchange_declare("x", "x-consistent-hash", arguments=arguments)
+        channel.exchange_bind("amq.fanout", "x", weight)
+
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match=f"406.*{text}"):
+        declare_and_bind()

@@ -103,3 +103,37 @@ def test_an_exchange_that_is_declared_again_matches_by_its_new_type():
         topology.bind("x", "q", "#")
         assert list(topology.route("x", "key")) == expected
         topology.table.delete(DeleteExchange("/", "x", False, 0))
+
+
+def hashing(weights, arguments=None):
+    topology = Topology()
+    topology.declare("x", "x-consistent-hash", arguments)
+    for queue, weight in zip("abcdefgh", weights, strict=False):
+        topology.bind("x", queue, weight)
+    return topology
+
+
+def test_consistent_hash_picks_the_queues_that_rabbitmq_picked():
+    topology = hashing("1213")
+    topology.bind("x", "a", "50")  # not its first binding
+    restored = Topology()
+    restored.table.restore(*topology.table.to_snapshot())
+    for each in (topology, restored):
+        picked = "".join(queue for size in range(40) for queue in each.route("x", "k" * size, "cc"))
+        assert picked == "ddbdcdddcbddaddccdcddddaabbabdbbacddddbc"
+
+
+def test_a_new_hash_binding_takes_its_share_and_moves_no_other_key():
+    topology, keys = hashing("111"), [str(number) for number in range(1_000)]
+    before = [topology.route("x", key) for key in keys]
+    topology.bind("x", "new", "1")
+    moved = [after for key, was in zip(keys, before, strict=True) if (after := topology.route("x", key)) != was]
+    assert 200 < len(moved) < 300
+    assert all(list(each) == ["new"] for each in moved)
+    topology.table.unbind(Unbind("/", "x", "queue", "new", "1", {}, 0))
+    assert [topology.route("x", key) for key in keys] == before
+
+
+@given(st.binary(max_size=40), st.sampled_from(["message_id", "timestamp"]))
+def test_malformed_properties_still_select_one_queue(encoded, name):
+    assert len(hashing("12", {"hash-property": name}).route("x", **{"amqp.properties": encoded})) == 1
