@@ -38,7 +38,9 @@ def start(session: Session) -> None:
         "product": "Plait",
         "version": __version__,
     }
-    session.send(methods.ConnectionStart(0, 9, properties, b"PLAIN AMQPLAIN", b"en_US"))
+    # ANONYMOUS is last, because some clients take the first mechanism.
+    mechanisms = b"PLAIN AMQPLAIN" if session.login.required else b"PLAIN AMQPLAIN ANONYMOUS"
+    session.send(methods.ConnectionStart(0, 9, properties, mechanisms, b"en_US"))
     session.handshake_step = partial(_advance, methods.ConnectionStartOk)
 
 
@@ -63,20 +65,26 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
         session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)
     session.user, password = _credentials(method)
     try:
-        await session.login.check_password(session.user, password)
+        if password is None:
+            session.login.skip()
+        else:
+            await session.login.check_password(session.user, password)
     except AuthenticationFailed:
         if "authentication_failure_close" not in session.capabilities:
             session.disconnect()  # such a client takes the end of the stream to mean a refusal
+        advice = (
+            "A user name and password are required." if password is None else "For details see the broker logfile."
+        )
         raise AmqpError(
-            Code.ACCESS_REFUSED,
-            f"Login was refused using authentication mechanism {method.mechanism}. "
-            "For details see the broker logfile.",
+            Code.ACCESS_REFUSED, f"Login was refused using authentication mechanism {method.mechanism}. {advice}"
         ) from None
     session.send(methods.ConnectionTune(CHANNELS_MAX, FRAME_BYTES_MAX, HEARTBEAT_S))
     session.handshake_step = partial(_advance, methods.ConnectionTuneOk)
 
 
-def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str]:
+def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str | None]:
+    if method.mechanism == "ANONYMOUS":
+        return "guest", None  # the name that RabbitMQ gives such a client
     try:
         if method.mechanism == "PLAIN":
             _, user, password = method.response.decode().split("\0")

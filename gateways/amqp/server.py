@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import structlog
+
 from gateways.amqp import channel, consume, exchanges, frames, handshake, publish, queues, tx
 from gateways.amqp.codec import encode_method
 from gateways.amqp.errors import translate
@@ -29,6 +31,10 @@ HANDLERS: channel.Handlers = {
 }
 _new_channel = partial(channel.Channel, HANDLERS)
 
+REFUSAL_LOG_INTERVAL_S = 10
+"""A client of another protocol may reconnect in a loop."""
+_logger = structlog.get_logger("plait.amqp")
+
 
 class AmqpGateway(Listener):
     protocol = "amqp"
@@ -43,6 +49,7 @@ class AmqpGateway(Listener):
         self._env = env
         self._broker = broker
         self._sessions: dict[int, Session] = {}
+        self._quiet_until_s: dict[str, float] = {}
 
     def new_session(self, connection: Connection) -> Session:
         client = f"amqp/{connection.number}"
@@ -61,7 +68,17 @@ class AmqpGateway(Listener):
         return frames.frame(frames.METHOD, 0, encode_method(ConnectionClose(failure.code, failure.text, 0, 0)))
 
     def on_closed(self, connection: Connection) -> None:
-        self._sessions.pop(connection.number, None)
+        session = self._sessions.pop(connection.number, None)
+        if session is not None and (protocol := session.refused_protocol):
+            now_s = self._env.clock.monotonic_ns() / 1e9
+            if now_s >= self._quiet_until_s.get(protocol, now_s):
+                self._quiet_until_s[protocol] = now_s + REFUSAL_LOG_INTERVAL_S
+                _logger.warning(
+                    "protocol is not supported",
+                    protocol=protocol,
+                    source=session.login.source,
+                    fix="use an AMQP 0-9-1 client",
+                )
         super().on_closed(connection)
 
     def check_heartbeats(self) -> None:

@@ -21,6 +21,7 @@ from gateways.amqp.limits import (
     RESPONSE_BYTES_MAX,
     TICK_S,
 )
+from gateways.amqp.other_protocols import refusal
 from gateways.amqp.parser import Command, CommandParser
 from gateways.common.limits import ListenerLimits
 from gateways.common.session import Driver
@@ -82,6 +83,7 @@ class Session:
         """For the handshake and the connection's lifecycle. Methods use `broker`, which checks permissions."""
         self.client = client
         self.limits = limits
+        self.refused_protocol = ""
         self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked)
         self.handshake_step: Callable[[Session, int, Command], None] | None = None
         """Takes the next command of the handshake, with its channel number. None before the protocol header."""
@@ -306,7 +308,8 @@ class Session:
             self._start_handshake(self)
             return rest
         if len(self._header) == size:
-            self.write_buffer.append([frames.PROTOCOL_HEADER])
+            self.refused_protocol, response = refusal(self._header)
+            self.write_buffer.append([response])
             self.disconnect()
         return b""
 

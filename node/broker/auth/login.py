@@ -200,12 +200,12 @@ class Authenticator(BrokerService):
 class Login:
     """The authentication state of one connection. After any error, the gateway must close the connection."""
 
-    __slots__ = ("_auth", "_current", "_hashes", "_on_revoked", "_scram", "_source", "_user", "principal")
+    __slots__ = ("_auth", "_current", "_hashes", "_on_revoked", "_scram", "_user", "principal", "source")
 
     def __init__(self, auth: Authenticator, source: str, on_revoked: Callable[[str], None]) -> None:
         self.principal: Principal = ANONYMOUS
         self._auth = auth
-        self._source = source
+        self.source = source
         self._on_revoked = on_revoked
         self._user = ""
         self._hashes: tuple[str, ...] = ()
@@ -221,7 +221,7 @@ class Login:
     def skip(self) -> None:
         """Continue as an anonymous client. Raises AuthenticationFailed if authentication is on."""
         if self.required:
-            self._auth.record_failure(self._source, "", "anonymous")
+            self._auth.record_failure(self.source, "", "anonymous")
             raise AuthenticationFailed(
                 "this cluster requires a user name and password; put them in the address, as in "
                 "plait://USER:PASSWORD@HOST:PORT, or set PLAIT_USER and PLAIT_PASSWORD"
@@ -240,12 +240,12 @@ class Login:
         auth, scram, self._scram = self._auth, self._scram, None
         if scram is None:
             raise BadRequest("no login is in progress on this connection")
-        auth.check_rate(self._source, self._user)  # here, so that parallel connections get no extra guesses
+        auth.check_rate(self.source, self._user)  # here, so that parallel connections get no extra guesses
         _allow_repeated_nonce(scram, client_final)
         if not (_accepts(scram.set_client_final, client_final) and self._hash_is_valid()):
             # Only the log says so, because the client must not learn that the user exists.
             details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(self._user)) else {}
-            auth.record_failure(self._source, self._user, "credentials", **details)
+            auth.record_failure(self.source, self._user, "credentials", **details)
             raise self._refusal()
         self._admit()
         return str(scram.get_server_final())
@@ -259,7 +259,7 @@ class Login:
             self.skip()
             return
         await self._catch_up()
-        hashes = await self._auth.verify(self._source, user, password)
+        hashes = await self._auth.verify(self.source, user, password)
         self._user, self._hashes = user, hashes
         if not self._hash_is_valid():
             raise self._refusal()
@@ -284,7 +284,7 @@ class Login:
         await self._catch_up()
         fits = len(client_first.encode()) <= CLIENT_FIRST_BYTES_MAX
         if not (fits and _accepts(scram.set_client_first, client_first)):
-            auth.record_failure(self._source, "", "credentials")
+            auth.record_failure(self.source, "", "credentials")
             raise BadRequest(f"expected a {MECHANISM} client-first-message without channel binding")
         self._scram = scram
         return str(scram.get_server_first())
@@ -294,7 +294,7 @@ class Login:
         self._auth.check_enabled()
 
     def _admit(self) -> None:
-        self._auth.record_success(self._source, self._user)
+        self._auth.record_success(self.source, self._user)
         self._auth.logins[self] = None
         self.principal = Principal(self._user)
 

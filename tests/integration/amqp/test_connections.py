@@ -19,8 +19,9 @@ from pamqp.header import ContentHeader
 from pamqp.heartbeat import Heartbeat
 
 import plait.blocking
-from tests.integration.amqp.broker import ROOT, running_broker
-from tests.integration.amqp.raw import RawClient, encode, handshake, message
+from tests.integration.amqp.broker import ROOT, running_broker, wait_until
+from tests.integration.amqp.raw import CAPABILITIES, RawClient, encode, handshake, message
+from tests.integration.auth.logins import password_flags
 from tests.integration.brokers import page
 from tests.integration.secured import Authority, tls_flags
 
@@ -207,3 +208,34 @@ def test_5000_idle_connections_take_under_150_mb(tmp_path):
         for _ in range(5_000):
             clients.enter_context(RawClient(broker)).open(heartbeat=60)
         assert resident_bytes() - before < 150_000_000
+
+
+@pytest.mark.parametrize(
+    ("protocol", "greeting", "response"),
+    [
+        ("AMQP 1.0", b"AMQP\3\1\0\0", b"AMQP\0\0\x09\1"),
+        ("MQTT", b"\x10\x0c\0\4MQTT\4\2\0\x3c\0\0", b"\x20\2\0\1"),
+        ("STOMP", b"CONNECT\naccept-version:1.2\n\n\0", b"ERROR\nmessage:STOMP is not supported"),
+    ],
+)
+def test_another_protocol_is_refused_in_its_own_terms_and_logged(tmp_path, protocol, greeting, response):
+    with running_broker(tmp_path) as broker, RawClient(broker) as client:
+        client.send(greeting)
+        assert client.input.read().startswith(response)
+        client.socket.shutdown(socket.SHUT_WR)
+        wait_until(lambda: "protocol is not supported" in broker.log.read_text())
+        assert protocol in broker.log.read_text()
+
+
+@pytest.mark.parametrize("secured", [False, True])
+def test_anonymous_login_works_only_while_authentication_is_off(tmp_path, secured):
+    with running_broker(tmp_path, *password_flags(tmp_path) * secured) as broker, RawClient(broker) as client:
+        client.send(b"AMQP\0\0\x09\1")
+        assert client.read().mechanisms.split() == ["PLAIN", "AMQPLAIN"] + ["ANONYMOUS"] * (not secured)
+        client.send(Connection.StartOk(CAPABILITIES, "ANONYMOUS", ""), channel=0)
+        if secured:
+            assert "A user name and password are required" in client.until(Connection.Close).reply_text
+        else:
+            client.until(Connection.Tune)
+            client.send(Connection.TuneOk(), Connection.Open("/"), channel=0)
+            client.until(Connection.OpenOk)
