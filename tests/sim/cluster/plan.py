@@ -245,7 +245,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
     if layer == "groups":
         return shape
     if layer == "gateways":
-        return replace(shape, workload=GATEWAY_WORKLOADS[seed % len(GATEWAY_WORKLOADS)])
+        workload = "passwords" if seed % 9 == 8 else GATEWAY_WORKLOADS[seed % len(GATEWAY_WORKLOADS)]
+        return replace(shape, workload=workload)
     if layer == "queues":
         workload = WORKLOADS[seed % len(WORKLOADS)]
         return replace(
