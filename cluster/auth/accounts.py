@@ -27,6 +27,8 @@ ADMIN = "admin"
 """The user that --admin-password-file creates."""
 ADMINISTRATOR = "administrator"
 """The tag of users who may do everything."""
+IMPERSONATOR = "impersonator"
+"""The tag of users who may publish AMQP messages with any `user_id`."""
 
 
 class Accounts:

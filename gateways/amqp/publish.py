@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from cluster.auth.accounts import IMPERSONATOR
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.confirms import PublishTracker
@@ -27,7 +28,7 @@ def _publish(channel: Channel, publish: Publish) -> None:
     if message.reply_to == REPLY_QUEUE_BYTES:
         message = read_incoming(with_reply_address(channel, publish.properties))
     if message.user_id is not None:
-        _check_user(message.user_id, channel.session.user)
+        _check_user(message.user_id, channel)
     store = partial(_store, channel, publish, message)
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
@@ -52,8 +53,9 @@ def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowCont
     )
 
 
-def _check_user(user_id: bytes, user: str) -> None:
-    if user_id != user.encode():
+def _check_user(user_id: bytes, channel: Channel) -> None:
+    user = channel.session.user
+    if user_id != user.encode() and not channel.session.node.access.has_tag(user, IMPERSONATOR):
         reason = (
             f"user_id property set to '{user_id.decode(errors='replace')}' but authenticated user was '{user}'"
         )

@@ -61,6 +61,22 @@ def rabbitmq_server(folder: Path) -> Iterator[pika.BlockingConnection]:
         connection.close()
 
 
+@contextmanager
+def conda_rabbitmq(prefix: Path, folder: Path, port: int) -> Iterator[dict[str, str]]:
+    """The RabbitMQ of a conda environment, on loopback. Yields the variables that `rabbitmqctl` needs."""
+    names_port, nodes_port = free_ports(2)
+    programs, log = prefix / "lib/rabbitmq/sbin", folder / "rabbitmq.log"
+    environment = rabbitmq_environment(folder, port, names_port, nodes_port)
+    environment |= {"PATH": f"{programs}:{prefix}/bin:/usr/bin:/bin", "LANG": "C.UTF-8"}
+    environment["RABBITMQ_CTL_ERL_ARGS"] = environment["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"]
+    with (
+        _child(["epmd", "-address", "127.0.0.1", "-port", str(names_port)], folder / "epmd.log", environment),
+        _child(["rabbitmq-server"], log, environment) as child,
+    ):
+        _until_ready(child, log, lambda: socket.create_connection(("127.0.0.1", port)).close(), OSError)
+        yield environment
+
+
 def rabbitmq_environment(folder: Path, port: int, names_port: int, nodes_port: int) -> dict[str, str]:
     """Override all settings that RabbitMQ would otherwise take from the machine."""
     settings = folder / "rabbitmq.conf"

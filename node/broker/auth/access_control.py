@@ -69,6 +69,10 @@ class AccessControl:
         found = self.catalogue.definitions.users.get(user)
         return found is not None and ADMINISTRATOR in found.tags
 
+    def has_tag(self, user: str, tag: str) -> bool:
+        found = self.catalogue.definitions.users.get(user)
+        return found is not None and tag in found.tags
+
     def rules(self, user: str) -> Rules:
         rules = self._rules.get(user)
         if rules is None:

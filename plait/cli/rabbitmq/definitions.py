@@ -98,6 +98,9 @@ def parse_definitions(data: bytes) -> Definitions:
             if isinstance(item, dict) and item.get("arguments", {}) in ([], None):  # Erlang's empty table is []
                 item["arguments"] = {}
     try:
-        return msgspec.convert({name: value for name, value in parsed.items() if value is not None}, Definitions)
+        found = msgspec.convert({name: value for name, value in parsed.items() if value is not None}, Definitions)
     except (msgspec.ValidationError, UnicodeError) as error:
         raise ValueError(f"it is not a valid definitions export: {error}") from None
+    # An export may list RabbitMQ's own exchanges, such as amq.rabbitmq.log, which no client can declare.
+    found.exchanges = [each for each in found.exchanges if not each.name.startswith("amq.rabbitmq.")]
+    return found

@@ -22,6 +22,8 @@ async def import_user(admin: Client, user: User, exists: bool) -> list[str]:
         problem = error.message
     if problem:
         notes.append(f"{problem}; it cannot log in until you set a password with `plait user passwd`")
+    elif user.name == "guest":
+        notes.append("unlike RabbitMQ, Plait lets this user log in from any host; delete it unless you need it")
     await admin.put_user(
         user.name, password=user.password or None, rabbitmq_hash=None if problem else rabbitmq_hash, tags=tags
     )

@@ -63,7 +63,7 @@ class AmqpBroker:
 def running_broker(folder, *flags):
     ready, log = folder / "ready.json", folder / "broker.log"
     ready.unlink(missing_ok=True)
-    addresses = ["--native", "127.0.0.1:0", "--amqp", "127.0.0.1:0"]
+    addresses = [word for flag in ("--native", "--amqp") if flag not in flags for word in (flag, "127.0.0.1:0")]
     files = ["--data", str(folder / "data"), "--ready-file", str(ready)]
     with log.open("ab") as output:
         process = subprocess.Popen(

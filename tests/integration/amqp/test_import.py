@@ -29,7 +29,7 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         assert list(report[counted].values()) == [1 + root, 2, 3, 4, 2, 1], report
         assert list(report[empty].values()) == [1 - root, 0, 0, 0, 0, 0], report
         assert (code, [each["name"] for each in report["unmapped"] if each["failed"]]) == (1, ["shards"])
-    for text in ("ha-mode", "x-queue-mode", "monitoring", "shovel", "topic permission", "default queue type"):
+    for text in ("ha-mode", "x-queue-mode", "shovel", "topic permission", "default queue type"):
         assert text in output
     imported = replace(broker, virtual_host="imported")
     with imported.connect() as connection, imported.native() as client:
@@ -40,7 +40,9 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         names = ("message_ttl_ms", "max_backlog_records", "dead_letter_exchange")
         assert [settings[name] for name in names] == [60_000, 500, "unrouted"]
         assert [client.exchange("amq.topic").publish(b"m", key) for key in ("order.new", "other")] == [2, 1]
-        (granted,) = next(each["permissions"] for each in client.users() if each["name"] == "checkout")
+        user = next(each for each in client.users() if each["name"] == "checkout")
+        assert (user["tags"], user["login"]) == (["monitoring"], "none")  # the file's hash is invalid
+        (granted,) = user["permissions"]
         assert (granted["read"], granted["configure"]) == (["*"], [])
 
 

@@ -3,10 +3,20 @@
 import pytest
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.account_commands import CreateAccount, EnableAuthentication
+from cluster.model.account_commands import (
+    ChangePassword,
+    CreateAccount,
+    EnableAuthentication,
+    PutAccount,
+    UpgradePassword,
+)
+from cluster.model.definition_commands import DeclareExchange, PutUser
+from plait.wire.errors import Unavailable
+from plait.wire.passwords import hash_password, import_hash
 from tests.unit.cluster.auth.accounts_helpers import HASH, apply, cluster
 
 ENABLE = EnableAuthentication(HASH, b"key", False, 0)
+IMPORTED = import_hash("", "A" * 48)
 
 
 @pytest.mark.parametrize(("features", "enabled"), [(5, False), (6, True)])
@@ -24,3 +34,24 @@ def test_repeated_create_succeeds_and_shows_no_hash():
     again = apply(catalogue, create)
     assert (again.changed, again.error) == (False, None)
     assert HASH not in repr([again, ENABLE])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        PutAccount("kim", IMPORTED, False, [], 0),
+        PutUser("kim", IMPORTED, False, [], 0),
+        DeclareExchange("/", "x", "x-consistent-hash", True, False, False, {}, 0),
+    ],
+)
+def test_what_older_nodes_would_refuse_needs_level_7(command):
+    assert isinstance(apply(cluster(6), command).error, Unavailable)
+    assert apply(cluster(7), command).changed
+
+
+def test_an_upgrade_does_not_overwrite_a_newer_password():
+    catalogue = cluster(7)
+    apply(catalogue, PutAccount("kim", IMPORTED, False, [], 0))
+    apply(catalogue, ChangePassword("kim", HASH, 0))
+    late = apply(catalogue, UpgradePassword("kim", IMPORTED, hash_password("old", b"salt", 1_000), 0))
+    assert (late.changed, late.error, catalogue.accounts.password_hash("kim")) == (False, None, HASH)
