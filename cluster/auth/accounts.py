@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from cluster.auth.passwords import derived_salt, is_imported, is_scram, parse_hash
 from cluster.auth.patterns import split_rules
-from cluster.auth.users import Permissions, User, Users
+from cluster.auth.users import TAGS_MAX, Permissions, User, Users
 from cluster.model.account_commands import (
     AccountCommand,
     ChangeAdministrator,
@@ -88,7 +88,9 @@ class Accounts:
     def _enable(self, command: EnableAuthentication) -> bool:
         if self.enabled and not command.reset:
             return False
-        self._put(ADMIN, command.password_hash, [ADMINISTRATOR])
+        admin = self._users.get(ADMIN)
+        others = [tag for tag in admin.tags if tag != ADMINISTRATOR] if admin else []
+        self._put(ADMIN, command.password_hash, [ADMINISTRATOR, *others][:TAGS_MAX])
         self.decoy_key = self.decoy_key or command.decoy_key
         return True
 

@@ -55,3 +55,10 @@ def test_an_upgrade_does_not_overwrite_a_newer_password():
     apply(catalogue, ChangePassword("kim", HASH, 0))
     late = apply(catalogue, UpgradePassword("kim", IMPORTED, hash_password("old", b"salt", 1_000), 0))
     assert (late.changed, late.error, catalogue.accounts.password_hash("kim")) == (False, None, HASH)
+
+
+def test_setting_the_admin_password_at_startup_keeps_its_tags():
+    catalogue = cluster(7)
+    apply(catalogue, PutAccount("admin", IMPORTED, False, ["monitoring"], 0))
+    apply(catalogue, ENABLE)
+    assert catalogue.definitions.users.get("admin").tags == ("administrator", "monitoring")
