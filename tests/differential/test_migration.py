@@ -68,13 +68,21 @@ def consume(port, queues, is_complete):
             found.headers = found.headers or None
         assert vars(found) == vars(properties(int(body)))
         received[method.consumer_tag].append(int(body))
+        channel.basic_ack(method.delivery_tag)
 
     with connect(port) as connection:
         channel = connection.channel()
+        channel.basic_qos(prefetch_count=500)
         for queue in queues:
-            channel.basic_consume(queue, on_message, auto_ack=True, consumer_tag=queue)
+            channel.basic_consume(queue, on_message, consumer_tag=queue)
         wait_until(lambda: connection.process_data_events(0.1) or is_complete(received), HANG_S)
     return received
+
+
+def wait_for_progress(port, messages):
+    with connect(port) as connection:
+        channel = connection.channel()
+        wait_until(lambda: sum(count(channel, queue) for queue in BACKLOGS) > messages, HANG_S)
 
 
 def publish_live(port, first, stop):
@@ -120,7 +128,7 @@ def test_the_guide_moves_every_confirmed_message(tmp_path):
         limited = {"x-queue-type": "quorum", "x-max-length": FULL_AT, "x-overflow": "reject-publish"}
         source.queue_declare("full", durable=True, arguments=limited)
         source.queue_declare("unsafe", durable=True, arguments=limited | {"x-delivery-limit": 5})
-        source.queue_declare("live", durable=True)
+        source.queue_declare("live")
         source.exchange_declare("events", "topic", durable=True)
         source.queue_bind("live", "events", "order.*")
         fill(source, "full", range(FULL_AT))
@@ -130,10 +138,14 @@ def test_the_guide_moves_every_confirmed_message(tmp_path):
             publisher = threads.submit(publish_live, old, 0, stop)
             with running_broker(tmp_path, *flags):  # killed at the end of the block
                 shell(copy)
+                handled = consume(old, ["live"], lambda got: len(got["live"]) >= 10)["live"]
                 target = connect(new).channel()
                 fill(target, "full", range(FULL_AT, 2 * FULL_AT))
                 assert re.findall(r"no shovel for (\w+)", shell(shovel)) == ["unsafe"]
-                wait_until(lambda: sum(count(target, queue) for queue in BACKLOGS) > 10_000, HANG_S)
+                wait_for_progress(new, 10_000)
+            for stored in (30_000, 50_000):
+                with running_broker(tmp_path, *flags):
+                    wait_for_progress(new, stored)
             assert any(count(source, queue) for queue in BACKLOGS), "Plait was killed too late"
             with running_broker(tmp_path, *flags) as broker:
                 target = connect(new).channel()
@@ -143,14 +155,14 @@ def test_the_guide_moves_every_confirmed_message(tmp_path):
                 stop.set()
                 published = publisher.result()
                 fill(target, "live", range(published, published + 100))
-                consume(new, ["live"], lambda got: set(got["live"]) == set(range(published + 100)))
+                consume(new, ["live"], lambda got: {*handled, *got["live"]} == set(range(published + 100)))
 
                 wait_until(lambda: not re.search(r"\t[1-9]", shell(compare)), HANG_S)
                 counts = {queue: count(target, queue) for queue in BACKLOGS}
                 received = consume(new, BACKLOGS, lambda got: all(len(got[q]) == counts[q] for q in counts))
                 for queue, backlog in BACKLOGS.items():
                     assert list(dict.fromkeys(received[queue])) == list(range(backlog)), queue
-                    assert counts[queue] <= backlog + PREFETCH
+                    assert counts[queue] <= backlog + 3 * PREFETCH
                 print("duplicates:", sum(counts.values()) - sum(BACKLOGS.values()))
                 shell(clean_up)
                 assert "Traceback" not in broker.log.read_text()

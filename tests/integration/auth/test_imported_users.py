@@ -10,6 +10,7 @@ import pika
 import pytest
 import redis
 import trio
+from confluent_kafka import Producer
 
 import plait
 from cluster.auth.principal import Principal
@@ -21,7 +22,7 @@ from tests.integration.forked_cli import run_cli
 from tests.integration.virtual_logins import PASSWORD, secured
 
 OLD = f"{SECRET}-é"
-FLAGS = ("--redis", "127.0.0.1:0", "--http", "127.0.0.1:0")
+FLAGS = ("--redis", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0")
 
 
 def salted(password, algorithm="sha256"):
@@ -81,8 +82,8 @@ def test_the_first_login_replaces_the_hash_and_stays_open(broker, algorithm, nam
     assert listed(broker, name)["tags"] == ["monitoring", "policymaker"]
 
 
-def test_redis_and_http_logins_replace_the_hash(broker):
-    for name in ("redis", "http"):
+def test_redis_http_and_kafka_logins_replace_the_hash(broker):
+    for name in (names := ("redis", "http", "kafka")):
         import_user(broker, name, password_hash=salted(OLD))
     with redis.Redis(*broker.ready["redis"].split(":"), username="redis", password=OLD) as client:
         assert client.ping()
@@ -90,7 +91,14 @@ def test_redis_and_http_logins_replace_the_hash(broker):
     urllib.request.urlopen(
         urllib.request.Request(f"http://{broker.ready['http']}/api/v1/queues", headers=basic)
     ).close()
-    wait_until(lambda: listed(broker, "redis")["login"] == listed(broker, "http")["login"] == "scram")
+    sasl = {
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": "kafka",
+        "sasl.password": OLD,
+    }
+    assert Producer({"bootstrap.servers": broker.ready["kafka"], **sasl}).list_topics(timeout=60).brokers
+    wait_until(lambda: all(listed(broker, name)["login"] == "scram" for name in names))
 
 
 def test_a_scram_login_before_that_is_explained_to_the_operator(broker):

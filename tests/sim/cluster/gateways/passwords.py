@@ -46,16 +46,12 @@ class Passwords(Workload):
         await until(lambda: self.is_prepared)
         for user in client.random.sample(USERS, LOGINS_MAX):
             with suppress(PlaitError):
-                if user in ROTATED:
-                    client.broker.auth.tasks.spawn("change password", self._change, client, user)
                 await self._log_in(client, user)
+                if user in ROTATED and user not in self._changed:  # races with the replacement of the old hash
+                    await client.broker.users.set_password(user, self._new).wait()
+                    self._changed.add(user)
             for _ in range(10):
                 await client.think()
-
-    async def _change(self, client: Client, user: str) -> None:
-        with suppress(PlaitError):
-            await client.broker.users.set_password(user, self._new).wait()
-            self._changed.add(user)
 
     async def _log_in(self, client: Client, user: str) -> None:
         def refused(reason: str) -> None:
