@@ -15,6 +15,7 @@ from msgspec import Struct, field
 from cluster.exchanges.attributes import RoutingAttributes
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.bindings import Bindings
+from cluster.exchanges.consistent_hash import CONSISTENT_HASH, check_hash_arguments, check_weight
 from cluster.exchanges.matchers import MATCH, MATCHERS, MATCHES
 from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.field_tables import Arguments, check_short_text, encode_arguments
@@ -149,6 +150,8 @@ class Exchanges:
                 "nothing was bound",
                 argument=MATCH,
             )
+        if source.matching == CONSISTENT_HASH:
+            check_weight(command.routing_key)
         return self.bindings.add(_binding(command), self.scale)
 
     def unbind(self, command: Unbind) -> bool:
@@ -255,6 +258,11 @@ class Exchanges:
         self.attributes.restore(attributes)
 
 
+def is_consistent_hash(command: DeclareExchange) -> bool:
+    matching = command.arguments.get(DELAYED_MATCHING) if command.type == DELAYED_TYPE else command.type
+    return matching == CONSISTENT_HASH
+
+
 def _exchange_from(command: DeclareExchange) -> Exchange:
     check_short_text("exchange name", command.name)
     if command.type not in TYPES:
@@ -266,6 +274,8 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
         raise BadRequest(
             f"exchange {command.name!r} needs the argument {DELAYED_MATCHING}: use one of {', '.join(MATCHERS)}"
         )
+    if is_consistent_hash(command):
+        check_hash_arguments(command.arguments)
     for argument in ALTERNATE_ARGUMENTS:
         alternate: Any = command.arguments.get(argument, "")
         if not isinstance(alternate, str):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar, cast
@@ -11,8 +10,9 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from plait import Client, Exchange, PlaitError, connect
-from plait.cli.rabbitmq.definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table, User
+from plait.cli.rabbitmq.definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table
 from plait.cli.rabbitmq.policies import MAPPED_KEYS, effective, with_policy
+from plait.cli.rabbitmq.users import import_user
 from plait.client.exchange import ExchangeType
 from plait.wire.errors import AuthenticationFailed, Closed, NameInvalid, NotFound
 from plait.wire.names import ESCAPE, collides
@@ -65,7 +65,8 @@ class Importer:
         grants = {each["name"]: each["permissions"] for each in await admin.users()}
         for user in found.users:
             with self._attempt("user", None, user.name):
-                await self._import_user(admin, user, user.name in grants)
+                for note in await import_user(admin, user, user.name in grants):
+                    self._note("user", None, user.name, note)
                 self._count("user", user.name in grants)
         for permission in found.permissions:
             with self._attempt("permission", self._host_of(permission), permission.user):
@@ -139,21 +140,6 @@ class Importer:
         )
         if ignored := [name for name in queue.arguments if name not in ARGUMENTS]:
             self._note("queue", host, queue.name, f"these arguments have no effect: {', '.join(ignored)}")
-
-    async def _import_user(self, admin: Client, user: User, exists: bool) -> None:
-        tags = re.findall(r"[^,\s]+", user.tags) if isinstance(user.tags, str) else user.tags
-        if not exists:
-            password = user.password or secrets.token_urlsafe(32)
-            await admin.create_user(user.name, password, administrator="administrator" in tags)
-            if not user.password:
-                reason = "RabbitMQ's password hash cannot be converted; set a password with `plait user passwd`"
-                self._note("user", None, user.name, reason)
-        else:
-            self._note("user", None, user.name, "the user exists; its password and role were not changed")
-        if others := [tag for tag in tags if tag != "administrator"]:
-            self._note("user", None, user.name, f"these tags have no equivalent: {', '.join(others)}")
-        if user.limits:
-            self._note("user", None, user.name, "connection and channel limits per user are not supported")
 
     async def _grant(self, admin: Client, permission: Permission, grants: list[Table]) -> None:
         host = self._host_of(permission)
