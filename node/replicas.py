@@ -29,6 +29,7 @@ from cluster.model.commands import (
     ResizeTopic,
     SetLiveness,
 )
+from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, DeleteVirtualHost, PutPolicy
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import ends_with_node, keeps_unmoved
@@ -51,6 +52,8 @@ from replication.runtime.promise import Promise
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
+SETTINGS_SLICE = 128
+"""Number of topics that get the settings of changed policies before yielding to the event loop."""
 LEADER_WAIT_MS = 5_000
 """How long topic creation waits for the partitions to elect leaders."""
 PENDING_CHANGES_MAX = 10_000
@@ -155,6 +158,11 @@ class Replicas:
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
                     self._subscriptions_changed(local.partitions)
+            case PutPolicy() | DeletePolicy() | CreateVirtualHost() | DeleteVirtualHost():
+                for number, topic_id in enumerate(list(self._topics), 1):
+                    self.apply_settings(topic_id)
+                    if number % SETTINGS_SLICE == 0:
+                        await trio.lowlevel.checkpoint()
             case RegisterNode() | AddNode() | SetLiveness():
                 self.on_assignment(METADATA_GROUP)
                 await self._nodes_changed()

@@ -20,6 +20,7 @@ from cluster.model.backup_entries import (
     ExchangeEntry,
     NamespaceEntry,
     PermissionEntry,
+    PolicyEntry,
     QueueEntry,
     SettingEntry,
     SubscriptionEntry,
@@ -34,12 +35,14 @@ from cluster.model.definition_commands import (
     ConfigureFanout,
     CreateVirtualHost,
     DeclareExchange,
+    PutPolicy,
     PutUser,
     SetPermissions,
 )
 from cluster.model.subscription_commands import Subscribe
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
+from cluster.policies.policy import Policy, check_policy
 
 
 def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
@@ -60,6 +63,7 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
     entries: Iterable[Entry] = chain(
         [SettingEntry(*each) for each in catalogue.shared_settings.to_snapshot().items()],
         list(_account_entries(catalogue)),
+        [PolicyEntry(*row) for row in catalogue.definitions.policies.to_snapshot()],
         map(_topic_entry, topics),
         (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
         list(_routing_entries(catalogue, names)),
@@ -89,7 +93,11 @@ def _is_exclusive(topic: Topic) -> bool:
 
 def _topic_entry(topic: Topic) -> TopicEntry:
     kind = QueueEntry if topic.kind == "queue" else TopicEntry
-    return kind(topic.name, settings_to_mapping(topic.settings), topic.topic_id)
+    entry = kind(topic.name, settings_to_mapping(topic.declared), topic.topic_id)
+    names = ("dead_letter_exchange", "dead_letter_routing_key")
+    if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & names:
+        entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in names}
+    return entry
 
 
 def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
@@ -153,6 +161,9 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
         case AccessKeyEntry(user, key_id, secret, created_ms):
             check_key(key_id, secret)
             return [CreateAccessKey(user, key_id, secret, min(created_ms, now_ms))]
+        case PolicyEntry(host, name, pattern, apply_to, priority, definition, operator):
+            check_policy(Policy(name, pattern, apply_to, priority, definition, operator))
+            return [PutPolicy(host, name, pattern, apply_to, priority, definition, operator, now_ms)]
         case TopicEntry(name, settings):
             kind = "queue" if isinstance(entry, QueueEntry) else "topic"
             return [CreateTopic(kind, name, settings, now_ms, avoid)]

@@ -1,4 +1,4 @@
-"""The catalogue's virtual hosts, exchanges, bindings, users and permissions.
+"""The catalogue's virtual hosts, exchanges, bindings, policies, users and permissions.
 
 This module enforces referential integrity: a binding needs an existing destination, and deletions cascade.
 """
@@ -20,14 +20,17 @@ from cluster.model.definition_commands import (
     DeclareExchange,
     Definition,
     DeleteExchange,
+    DeletePolicy,
     DeleteUser,
     DeleteVirtualHost,
+    PutPolicy,
     PutUser,
     SetPermissions,
     Unbind,
 )
 from cluster.model.features import LEVEL_7
 from cluster.model.names import unqualified
+from cluster.policies.table import Policies
 from plait.wire.errors import InUse, NotFound
 
 EMPTY_DEFINITIONS: tuple[list[Any], ...] = ([], [[], []], [[], []])
@@ -40,7 +43,11 @@ class Definitions:
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
         self.hosts = VirtualHosts()
+        self.policies = policies = Policies(self.hosts)
+        """Stored in a snapshot section of their own."""
+        topics.overlay_of = policies.overlay
         self.exchanges = Exchanges()
+        self.exchanges.policy_of = lambda host, name: policies.of_exchange(host, name).definition
         self.users = Users()
 
     def apply(self, command: Definition, features: int) -> bool:
@@ -51,7 +58,8 @@ class Definitions:
         self.exchanges.scale = PARITY_SCALE if features >= LEVEL_7 else 1
         match command:
             case CreateVirtualHost():
-                return self.hosts.create(command)
+                # The namespace may adopt queues, which the default namespace's policies then no longer match.
+                return self._apply_policies(self.hosts.create(command), bool(self.policies))
             case DeleteVirtualHost():
                 return self._delete_host(command.name)
             case PutUser():
@@ -81,6 +89,15 @@ class Definitions:
                 return self.users.set_permissions(command)
             case ClearPermissions():
                 return self.users.clear_permissions(command)
+            case PutPolicy():
+                return self._apply_policies(self.policies.put(command))
+            case DeletePolicy():
+                return self._apply_policies(self.policies.delete(command))
+
+    def _apply_policies(self, changed: bool, is_needed: bool = True) -> bool:
+        if changed and is_needed:
+            self._topics.apply_policies()
+        return changed
 
     def topic_deleted(self, name: str) -> None:
         self.exchanges.drop_queue(name)
@@ -95,7 +112,8 @@ class Definitions:
         self.hosts.remove(name)
         self.exchanges.drop_host(name)
         self.users.drop_host(name)
-        return True
+        self.policies.drop_host(name)
+        return self._apply_policies(True, bool(self.policies))
 
     def _check_destination(self, host: str, name: str, may_be_missing: bool = False) -> None:
         namespace = self.hosts.namespace_of(host)

@@ -69,7 +69,7 @@ from replication.runtime.environment import Buffer
 SNAPSHOT_FORMAT = 3
 """Snapshot format that adds the feature level, cluster settings, virtual hosts, exchanges and users."""
 SECTIONS_SNAPSHOT_FORMAT = 4
-"""Snapshot format that adds named sections for shared subscriptions, authentication and keys, if any is in use."""
+"""Snapshot format that adds named sections for subscriptions, authentication, keys and policies, if in use."""
 FIRST_SNAPSHOT_FORMAT = 2
 """Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
@@ -458,7 +458,7 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_resize(command)
-        if settings == topic.settings:
+        if settings == topic.declared:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
@@ -469,7 +469,7 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_change(command)
-        if settings == topic.settings:
+        if settings == topic.declared:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
@@ -662,6 +662,8 @@ class Catalogue:
             sections["access_keys"] = access_keys
         if self.keys:
             sections["keys"] = self.keys.to_snapshot()
+        if policies := self.definitions.policies.to_snapshot():
+            sections["policies"] = policies
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -699,6 +701,9 @@ class Catalogue:
         self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
+        self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])
+        if self.definitions.policies:
+            self._topics.apply_policies()
         return True
 
 

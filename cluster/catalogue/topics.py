@@ -5,7 +5,7 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 import cbor2
 from msgspec import Struct
@@ -24,6 +24,7 @@ from cluster.model.topic_settings import (
     settings_to_mapping,
     settings_to_store,
 )
+from cluster.policies.settings import Overlay
 from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
 from plait.wire.native.requests.backup import is_restore_marker
 
@@ -43,9 +44,17 @@ class Topic(Struct, frozen=True):
     kind: Kind
     name: str
     settings: Settings
+    """The settings in effect, after policies."""
     groups: tuple[int, ...]
     """The Raft group of each partition."""
     created_ms: int
+    overlay: Overlay | None = None
+    """Set if a policy applies."""
+
+    @property
+    def declared(self) -> Settings:
+        """The settings that clients gave it, which a redeclaration compares."""
+        return self.settings if self.overlay is None else self.overlay.declared
 
     @property
     def internal(self) -> bool:
@@ -71,6 +80,7 @@ class Topics:
         # Topics rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
         self._last_settings: Settings | None = None
+        self.overlay_of: Callable[[str, Settings], Overlay | None] = lambda name, declared: None
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -131,7 +141,7 @@ class Topics:
         existing = self._by_name.get(command.name)
         if existing is None or existing.internal:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
-        values = settings_to_mapping(existing.settings)
+        values = settings_to_mapping(existing.declared)
         if command.partitions:
             values["partitions"] = command.partitions
         if command.replicas:
@@ -155,13 +165,13 @@ class Topics:
         existing = self._by_name.get(command.name)
         if existing is None or existing.internal:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
-        settings = settings_changed(existing.kind, existing.settings, command.settings)
+        settings = settings_changed(existing.kind, existing.declared, command.settings)
         _check_dead_letter(existing.name, settings)
         if isinstance(command, ChangeTopicIf):
             if command.topic_id != existing.topic_id:
                 raise NotFound(f"{command.name} was deleted and recreated; nothing was changed")
-            is_repeat = "attributes" in command.settings and settings == existing.settings
-            if command.attributes != (existing.settings.attributes or {}) and not is_repeat:
+            is_repeat = "attributes" in command.settings and settings == existing.declared
+            if command.attributes != (existing.declared.attributes or {}) and not is_repeat:
                 raise InUse(f"another request changed {command.name} first; nothing was changed; try again")
         return existing, settings
 
@@ -179,11 +189,31 @@ class Topics:
         self._last_settings = settings
         topic = Topic(self._next_topic_id, kind, name, settings, tuple(groups), created_ms)
         self._next_topic_id += 1
-        return self._store(topic)
+        return self._store(self._with_policies(topic))
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
-        """Replace a topic's settings, and add one partition for each Raft group id in `groups`."""
-        return self._store(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
+        """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
+        changed = replace(topic, settings=settings, groups=(*topic.groups, *groups), overlay=None)
+        return self._store(self._with_policies(changed))
+
+    def apply_policies(self) -> None:
+        """Derive the settings in effect again, after a change of policies or namespaces."""
+        for topic in list(self._topics.values()):
+            if (changed := self._with_policies(topic)) is not topic:
+                self._topics[topic.topic_id] = self._by_name[topic.name] = changed
+                if name := _connection_of(topic):
+                    self.exclusive[name][topic.topic_id] = changed
+                for partition, group in enumerate(topic.groups):
+                    self._by_group[group] = (changed, partition)
+
+    def _with_policies(self, topic: Topic) -> Topic:
+        old, declared = topic.overlay, topic.declared
+        new = self.overlay_of(topic.name, declared)
+        if new is None or topic.internal or is_restore_marker(topic.name):
+            return topic if old is None else replace(topic, settings=declared, overlay=None)
+        if old is not None and old.policies == new.policies:
+            return topic
+        return replace(topic, settings=new.effective, overlay=new)
 
     def remove(self, topic: Topic) -> None:
         self.restore_markers.discard(topic.name)
@@ -238,7 +268,7 @@ class Topics:
 
 
 def _encode(topic: Topic) -> bytes:
-    settings = settings_to_store(topic.settings)
+    settings = settings_to_store(topic.declared)
     row = [topic.topic_id, topic.kind, topic.name, settings, topic.groups, topic.created_ms]
     return cbor2.dumps(row, canonical=True)
 
@@ -259,7 +289,7 @@ def _check_declaration(existing: Topic, kind: Kind, settings: Settings, named: C
     """
     if existing.kind != kind:
         raise AlreadyExists(f"{existing.name} is a {existing.kind}; no {kind} of that name was created")
-    current, requested = settings_to_mapping(existing.settings), settings_to_mapping(settings)
+    current, requested = settings_to_mapping(existing.declared), settings_to_mapping(settings)
     keys = [key for key in current if (key in named or key == "exclusive") and current[key] != requested[key]]
     if keys:
         differences = ", ".join(f"{key} is {current[key]!r}, not {requested[key]!r}" for key in keys)

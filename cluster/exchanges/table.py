@@ -6,11 +6,12 @@ exchanges and alternate exchanges. The PREDECLARED exchanges cannot be changed o
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import cbor2
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from cluster.exchanges.attributes import RoutingAttributes
 from cluster.exchanges.binding import Binding
@@ -45,11 +46,13 @@ class Exchange(Struct, frozen=True):
     auto_delete: bool = False
     internal: bool = False
     arguments: Arguments = field(default_factory=dict)
+    policy_alternate: str = ""
 
     @property
     def alternate(self) -> str:
         """The exchange that receives unroutable messages, or an empty string if there is none."""
-        return self.declared_alternate or str(self.arguments.get(POLICY_ALTERNATE_EXCHANGE, ""))
+        imported = self.arguments.get(POLICY_ALTERNATE_EXCHANGE, "")
+        return self.declared_alternate or self.policy_alternate or str(imported)
 
     @property
     def declared_alternate(self) -> str:
@@ -72,6 +75,8 @@ class Exchanges:
         self.attributes = RoutingAttributes()
         self.scale = 1
         """The factor on the limits, which the catalogue sets before each command."""
+        self.policy_of: Callable[[str, str], Arguments] = lambda host, name: {}
+        """Returns the definition of the policies that apply to an exchange of a virtual host."""
 
     def __len__(self) -> int:
         return len(self._declared)
@@ -79,8 +84,13 @@ class Exchanges:
     def get(self, host: str, name: str) -> Exchange | None:
         """Look up an exchange. The virtual host must exist."""
         if name in PREDECLARED:
-            return Exchange(host, name, PREDECLARED[name], internal=name == "amq.rabbitmq.trace")
-        return self._declared.get((host, name))
+            found = Exchange(host, name, PREDECLARED[name], internal=name == "amq.rabbitmq.trace")
+        elif (declared := self._declared.get((host, name))) is not None:
+            found = declared
+        else:
+            return None
+        alternate = self.policy_of(host, name).get(ALTERNATE_EXCHANGE)
+        return replace(found, policy_alternate=alternate) if alternate else found
 
     def find(self, host: str, name: str) -> Exchange:
         found = self.get(host, name)

@@ -61,7 +61,18 @@ class TopicEntry(_Entry, tag="topic"):
 
 
 class QueueEntry(TopicEntry, tag="queue"):
-    pass
+    policy_dead_letter: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
+    """The dead-letter settings in effect, if a policy determines one. They only order the copying of queues."""
+
+
+class PolicyEntry(_Entry, tag="policy"):
+    host: str
+    name: str
+    pattern: str
+    apply_to: str
+    priority: int
+    definition: dict[str, Any]
+    operator: bool
 
 
 class SubscriptionEntry(_Entry, tag="subscription"):
@@ -129,6 +140,7 @@ Entry = (
     | UserEntry
     | PermissionEntry
     | AccessKeyEntry
+    | PolicyEntry
     | TopicEntry
     | QueueEntry
     | SubscriptionEntry
@@ -142,7 +154,8 @@ Entry = (
 
 
 def encode_entry(entry: Entry) -> bytes:
-    return cbor2.dumps({"type": entry.__struct_config__.tag, **msgspec.structs.asdict(entry)})
+    fields = {name: value for name, value in msgspec.structs.asdict(entry).items() if value is not msgspec.UNSET}
+    return cbor2.dumps({"type": entry.__struct_config__.tag, **fields})
 
 
 def decode_entry(payload: bytes) -> Entry:

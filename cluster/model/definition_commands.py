@@ -1,6 +1,6 @@
-"""Catalogue commands for virtual hosts, exchanges, bindings, users and cluster settings.
+"""Catalogue commands for virtual hosts, exchanges, bindings, users, policies and cluster settings.
 
-They require LEVEL_3, or level 6 for ConfigureFanout, and are encoded by `cluster.model.commands`.
+They are encoded by `cluster.model.commands`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class CreateVirtualHost(Struct, frozen=True):
 
 @command(CATALOGUE, 14, since=3)
 class DeleteVirtualHost(Struct, frozen=True):
-    """Delete a virtual host with its exchanges, bindings and permissions. The host must have no queues."""
+    """Delete a virtual host with its exchanges, bindings, permissions and policies. It must have no queues."""
 
     name: str
     log_time_ms: int
@@ -149,6 +149,28 @@ class ChangeClusterSettings(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 320, since=7)
+class PutPolicy(Struct, frozen=True):
+    """Create or replace a policy or operator policy (see cluster/policies/policy.py)."""
+
+    host: str
+    name: str
+    pattern: str
+    apply_to: str
+    priority: int
+    definition: Mapping[str, Any]
+    operator: bool
+    log_time_ms: int
+
+
+@command(CATALOGUE, 321, since=7)
+class DeletePolicy(Struct, frozen=True):
+    host: str
+    name: str
+    operator: bool
+    log_time_ms: int
+
+
 Definition = (
     CreateVirtualHost
     | DeleteVirtualHost
@@ -161,4 +183,6 @@ Definition = (
     | DeleteUser
     | SetPermissions
     | ClearPermissions
+    | PutPolicy
+    | DeletePolicy
 )

@@ -19,7 +19,7 @@ FEATURES = 7
    commit ActivateFeatures before it uses a level.
 6: logins, the gateways, backups, any text as a name, uncounted requeues, discard counters, flow control in bytes,
    and batches over 16 MiB decompressed.
-7: the original brokers' rules for queue length, priorities, compaction and publish order; shards.
+7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; policies.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

@@ -11,7 +11,7 @@ from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
 from gateways.amqp.tx import Transaction
-from plait.wire.queue_arguments import declared_arguments, is_quorum
+from plait.wire.queue_arguments import effective_argument, is_quorum
 from replication.runtime.promise import all_of
 
 LIVE_PREFETCH_CLIENT = "py-amqp"
@@ -34,7 +34,8 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
     else:
         consumer = QueueConsumer(channel, method, name, is_quorum(found.settings.get("attributes")))
     if "x-consumer-timeout" not in method.arguments:
-        consumer.timeout_ms = declared_arguments(found.settings).get("x-consumer-timeout") or consumer.timeout_ms
+        timeout_ms = effective_argument(found.settings.get("attributes"), "x-consumer-timeout")
+        consumer.timeout_ms = timeout_ms or consumer.timeout_ms
     return consumer
 
 

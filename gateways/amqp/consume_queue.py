@@ -17,7 +17,7 @@ from gateways.amqp.queues import locked
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
-from plait.wire.queue_arguments import ATTRIBUTE_PREFIX
+from plait.wire.queue_arguments import effective_argument
 from replication.runtime.promise import Promise, all_of
 
 WRITE_BYTES = 64 * 1024
@@ -209,8 +209,8 @@ def _release(received: ReceivedRecords) -> None:
 
 
 def _timeout_ms(attributes: Mapping[str, Any], default_ms: int) -> int:
-    """Return the consumer timeout that a queue was declared with. Any client can set attributes, so check it."""
-    timeout_ms = attributes.get(ATTRIBUTE_PREFIX + CONSUMER_TIMEOUT)
+    """Return the consumer timeout of a queue or its policy. Any client can set attributes, so check it."""
+    timeout_ms = effective_argument(attributes, CONSUMER_TIMEOUT)
     return timeout_ms if isinstance(timeout_ms, int) and timeout_ms >= 0 else default_ms
 
 

@@ -76,7 +76,7 @@ async def _find_or_create(channel: Channel, name: str, method: methods.QueueDecl
         if found is not None:
             if method.exclusive != bool(found.settings.get("exclusive")):
                 raise locked(channel, name)
-            declaration.check_equivalent(found.kind, found.settings)
+            declaration.check_equivalent(found.kind, found.declared)
             return found.ready, found.consumers
         if method.queue.startswith("amq."):
             raise AmqpError(Code.ACCESS_REFUSED, f"queue name '{name}' contains reserved prefix 'amq.*'")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.options import LISTENERS
@@ -142,7 +144,8 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
                 await admin.call(broker.topology.refresh)
 
     async def change(topic: TopicView, given: Sequence[Any]) -> None:
-        configs = TopicConfigs(topic, broker.limits.max_record_bytes)
+        declared = replace(topic, settings=topic.declared or topic.settings)  # so that no policy's value is stored
+        configs = TopicConfigs(declared, broker.limits.max_record_bytes)
         settings = configs.to_settings(changes_of(configs, given))
         broker.topology.check_settings(topic.kind, topic.name, settings)
         expected = topic.topic_id, dict(topic.settings.attributes or {})

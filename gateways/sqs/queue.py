@@ -137,7 +137,7 @@ async def update_queue(session: BrokerSession, name: str, change: Callable[[SqsQ
 
 
 def _queue(session: BrokerSession, view: TopicView) -> SqsQueue:
-    settings = view.settings
+    settings = view.declared or view.settings  # SQS clients compare what they read with what they set
     assert isinstance(settings, QueueSettings)
     if settings.dead_letter and (name := session.names.unqualify(settings.dead_letter)) != settings.dead_letter:
         settings = replace(settings, dead_letter=name)

@@ -4,6 +4,7 @@ from cluster.auth.principal import ANONYMOUS
 from cluster.model.names import check_topic_name
 from cluster.model.redis_key_commands import ChangeKeys
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
+from cluster.policies.policy import AppliedPolicies, Policy
 from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.access.session import BrokerSession
 from node.broker.access.topology import TopicView
@@ -67,6 +68,7 @@ __all__ = [
     "PARTITIONS_MAX",
     "REPLICAS_MAX",
     "TARGET_DELETED",
+    "AppliedPolicies",
     "Attachment",
     "BindingInfo",
     "Broker",
@@ -99,6 +101,7 @@ __all__ = [
     "PendingPage",
     "PendingQuery",
     "PendingRange",
+    "Policy",
     "Position",
     "ProducerEpoch",
     "Published",

@@ -8,6 +8,7 @@ from typing import TypeVar
 from cluster.admission.limit_log import LimitLog
 from node.broker.admin.cluster import ClusterAdmin
 from node.broker.admin.declared_queues import DeclaredQueues
+from node.broker.admin.policies import PolicyAdmin
 from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.admin.topics import TopicAdmin
 from node.broker.auth.access_control import AccessControl
@@ -99,6 +100,7 @@ class Broker:
         self.publisher = Publisher(context, forwarder, partitioner)
         self.exchanges = ExchangeAdmin(context, visibility, exclusives)
         self.exchange_publisher = ExchangePublisher(context, forwarder)
+        self.policies = PolicyAdmin(context, visibility)
         self.pubsub = PubSub(context)
         self.reader = Reader(context)
         self.logs = TopicLogs(context)

@@ -60,6 +60,12 @@ class TopicInfo(Struct, frozen=True):
     stuck: list[Stuck] | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
     """About the replication factor that a create or resize request asked for."""
+    policy: str | UnsetType = UNSET
+    operator_policy: str | UnsetType = UNSET
+    setting_sources: dict[str, str] | UnsetType = UNSET
+    """The policy behind each setting that one determines."""
+    declared_settings: dict[str, Any] | UnsetType = UNSET
+    """The values that those settings have without policies."""
 
 
 class SubscriptionInfo(Struct, frozen=True):

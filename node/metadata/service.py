@@ -46,6 +46,7 @@ from node.raft_groups.leader_hints import LeaderHints
 from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.native.requests.backup import is_restore_marker
+from plait.wire.queue_arguments import without_policy
 from replication.machine.interface import RestoreCallback
 from replication.peers.join import Join
 from replication.peers.peers import Peers
@@ -146,7 +147,7 @@ class Metadata:
         settings_from(kind, settings, record_limit_bytes)
         check_applicable(kind, settings)
         topic = await self.submit(
-            CreateTopic(kind, name, settings, self._clock.wall_ms(), self.unreachable_nodes())
+            CreateTopic(kind, name, _declarable(settings), self._clock.wall_ms(), self.unreachable_nodes())
         )
         assert isinstance(topic, Topic)
         return topic
@@ -165,9 +166,11 @@ class Metadata:
         """Change the settings of a topic or queue. Raises PlaitError."""
         known = self.catalogue.topic(name)
         if known is not None:
-            settings_changed(known.kind, known.settings, settings, record_limit_bytes)
+            settings_changed(known.kind, known.declared, settings, record_limit_bytes)
             check_applicable(known.kind, settings)
-        change = name, settings, self._clock.wall_ms()
+        if expected is not None:
+            expected = expected[0], without_policy(expected[1])
+        change = name, _declarable(settings), self._clock.wall_ms()
         topic = await self.submit(ChangeTopic(*change) if expected is None else ChangeTopicIf(*change, *expected))
         assert isinstance(topic, Topic)
         return topic
@@ -300,6 +303,9 @@ class Metadata:
         if leader:
             version, value, error = await self._rpc.submit(leader, payload)
             await self.wait_for_version(version)
+            local = self.catalogue.topic_by_id(value.topic_id) if isinstance(value, Topic) else None
+            if local is not None and local.overlay is not None:  # which the response leaves out
+                value = local
         else:
             result: Result = await self.replica.submit(payload).wait()
             value, error = result.value, result.error
@@ -337,6 +343,13 @@ class Metadata:
     def _wake_waiters(self) -> None:
         while self._version_waiters and self._version_waiters[0][0] <= self.catalogue.version:
             heapq.heappop(self._version_waiters)[2].set()
+
+
+def _declarable(settings: dict[str, Any]) -> dict[str, Any]:
+    """Remove the attributes that policies added, which a client sends back when it changes another one."""
+    attributes = settings.get("attributes")
+    is_valid = isinstance(attributes, dict) and all(isinstance(name, str) for name in attributes)
+    return settings | {"attributes": without_policy(settings["attributes"])} if is_valid else settings
 
 
 def _producer_id_base(cluster_id: str) -> int:

@@ -13,6 +13,7 @@ from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import settings_to_mapping
+from cluster.policies.settings import Overlay
 from node.partition.actor import Partition
 from node.partition.delivery_report import is_disk_full, report_delivery
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -134,6 +135,16 @@ def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[s
         "settings": settings_to_mapping(topic.settings),
         "partitions_detail": [stats.partition for stats in partitions],
         **({"discarded": _discarded(partitions, QUEUE_SUBSCRIPTION)} if topic.kind == "queue" else {}),
+        **(_policies(topic.overlay) if topic.overlay else {}),
+    }
+
+
+def _policies(overlay: Overlay) -> dict[str, Any]:
+    names = {"policy": overlay.policies.policy, "operator_policy": overlay.policies.operator_policy}
+    return {
+        **{field: name for field, name in names.items() if name},
+        "setting_sources": overlay.sources,
+        "declared_settings": {name: getattr(overlay.declared, name) for name in overlay.sources},
     }
 
 

@@ -39,7 +39,7 @@ from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchHeader, decompress_body
 from plait.wire.batch.records import records_of
 from plait.wire.queue_arguments import (
-    ATTRIBUTE_PREFIX,
+    effective_argument,
     is_quorum,
     keeps_unroutable_dead_letters,
     rejects_to_dead_letters,
@@ -80,7 +80,7 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
         return None
 
     def limit(argument: str, setting: int | None) -> int | None:
-        declared = (settings.attributes or {}).get(ATTRIBUTE_PREFIX + argument)
+        declared = effective_argument(settings.attributes, argument)
         if declared is None:
             return None
         return 0 if declared == 0 and setting == 1 else setting  # the setting cannot be 0

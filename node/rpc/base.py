@@ -38,6 +38,9 @@ class LocalReplicas(Protocol):
     def partition_of(self, group: int) -> Partition | None:
         """Return this node's replica of a partition, if any."""
 
+    def apply_settings(self, topic_id: int) -> None:
+        """Apply the catalogue's current settings to a topic's partitions."""
+
     def coordinator(self, group: int) -> Coordinator | None:
         """Return this node's replica of a coordinator partition, if any."""
 

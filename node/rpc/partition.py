@@ -193,6 +193,8 @@ class SettingsBarrierRpc(Rpc[None]):
                 Unavailable(f"this node has not applied catalogue version {self.version} yet; try again")
             )
         else:  # applied after all proposals made under the old settings
+            if (partition := replicas.partition_of(group)) is not None:  # policies reach partitions in slices
+                replicas.apply_settings(partition.topic.topic_id)
             post(replicas, group, Submit(queues.settings_barrier(self.version), promise), promise)
 
 

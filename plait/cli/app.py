@@ -34,6 +34,7 @@ def build() -> App:
     app.command("plait.cli.commands.topic:app", name="topic", help="Manage topics.")
     app.command("plait.cli.commands.queue:app", name="queue", help="Manage queues and their messages.")
     app.command("plait.cli.commands.exchange:app", name="exchange", help="Manage exchanges and publish to them.")
+    app.command("plait.cli.commands.policy:app", name="policy", help="Manage settings by name pattern.")
     app.command("plait.cli.commands.cluster:app", name="cluster", help="Show cluster status and settings.")
     app.command("plait.cli.commands.node:app", name="node", help="Drain, reactivate and remove nodes.")
     app.command(

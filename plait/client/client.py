@@ -63,6 +63,7 @@ from plait.wire.native.requests.core import (
 )
 from plait.wire.native.requests.exchanges import DeclareExchange, DescribeExchange, ListExchanges
 from plait.wire.native.requests.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
+from plait.wire.native.requests.policies import DeletePolicy, ListPolicies, SetPolicy
 from plait.wire.native.requests.queue_admin import Diagnose
 from plait.wire.native.requests.transactions import DescribeTransaction, EndTransaction, Transactions
 from plait.wire.native.requests.users import DeleteUser, ListUsers, SetAdministrator
@@ -146,6 +147,33 @@ class Client:
     async def exchanges(self) -> Sequence[dict[str, Any]]:
         """List the exchanges, each with `name`, `type`, `durable`, `auto_delete`, `internal` and `arguments`."""
         return (await self._connection.request(lambda: ListExchanges(0), Listed)).items
+
+    async def set_policy(
+        self,
+        name: str,
+        pattern: str,
+        definition: dict[str, Any],
+        *,
+        apply_to: str = "all",
+        priority: int = 0,
+        operator: bool = False,
+    ) -> bool:
+        """Create or replace a policy for the names in which the regular expression `pattern` is found.
+
+        `definition` has RabbitMQ's keys, such as `{"max-length": 1000}`. Returns whether the policy is new.
+        Raises SettingInvalid, PermissionDenied, or NotFound if the client's namespace is not registered.
+        """
+        request = SetPolicy(0, name, pattern, apply_to, priority, definition, operator)
+        return bool((await self._connection.request(lambda: request, Described)).description["created"])
+
+    async def policies(self) -> Sequence[dict[str, Any]]:
+        """List the policies and operator policies of the namespace, with the arguments of `set_policy`."""
+        return (await self._connection.request(lambda: ListPolicies(0), Listed)).items
+
+    async def delete_policy(self, name: str, *, operator: bool = False) -> bool:
+        """Delete a policy, and return whether it existed."""
+        response = await self._connection.request(lambda: DeletePolicy(0, name, operator), Described)
+        return bool(response.description["deleted"])
 
     async def describe(self, name: str) -> Description:
         """Return the settings and current state of a topic or queue. Raises NotFound."""

@@ -59,6 +59,11 @@ class Description:
     """The broker's full response. `partitions_detail` has each partition's offsets, backlog and leases."""
 
     @property
+    def setting_sources(self) -> dict[str, str]:
+        """The policy behind each setting that one determines: "policy NAME" or "operator policy NAME"."""
+        return dict(self.details.get("setting_sources", {}))
+
+    @property
     def discarded(self) -> dict[str, int]:
         """Messages removed from a queue without an ack, by reason. For a topic, see `Topic.subscriptions`."""
         return dict(self.details.get("discarded", {}))

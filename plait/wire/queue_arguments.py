@@ -17,6 +17,8 @@ from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
 
 ATTRIBUTE_PREFIX = "amqp."
 """Prefix of the queue attributes that record the declaration."""
+POLICY_PREFIX = "amqp-policy."
+"""Prefix of the attributes with the arguments in effect under a policy. The broker derives them."""
 AMQP_PRIORITY = "amqp.priority"
 """Header with the priority, up to 255, that an AMQP publisher gave a message."""
 AMQP_PRIORITY_MAX = 255
@@ -212,12 +214,23 @@ def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def effective_argument(attributes: Mapping[str, Any] | None, name: str) -> Any:
+    """Return an argument as policies left it, or None."""
+    if not attributes:
+        return None
+    return attributes.get(POLICY_PREFIX + name, attributes.get(ATTRIBUTE_PREFIX + name))
+
+
+def without_policy(attributes: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in attributes.items() if not name.startswith(POLICY_PREFIX)}
+
+
 def is_quorum(attributes: Mapping[str, Any] | None) -> bool:
     return attributes is not None and attributes.get(ATTRIBUTE_PREFIX + "x-queue-type") == "quorum"
 
 
 def rejects_to_dead_letters(attributes: Mapping[str, Any] | None) -> bool:
-    overflow = attributes and attributes.get(ATTRIBUTE_PREFIX + "x-overflow")
+    overflow = effective_argument(attributes, "x-overflow")
     return overflow == "reject-publish-dlx" and not is_quorum(attributes)
 
 
@@ -234,8 +247,9 @@ def dead_letters_at_most_once(attributes: Mapping[str, Any] | None) -> bool:
 def _dead_letter_strategy(attributes: Mapping[str, Any] | None) -> str | None:
     """Return None for another protocol's queue, and for one whose strategy Plait 0.1 may have failed to record."""
     declared = declared_arguments({"attributes": attributes})
-    if is_quorum(attributes) and declared.get("x-overflow") == "reject-publish":
-        return declared.get("x-dead-letter-strategy")
+    if is_quorum(attributes) and effective_argument(attributes, "x-overflow") == "reject-publish":
+        strategy: str | None = effective_argument(attributes, "x-dead-letter-strategy")
+        return strategy
     return "at-most-once" if "durable" in declared else None
 
 

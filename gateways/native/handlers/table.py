@@ -8,6 +8,7 @@ from gateways.native.handlers import (  # noqa: F401 - importing a module regist
     handshake,
     partition_transfer,
     permissions,
+    policies,
     queue_admin,
     receive,
     subscriptions,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fnmatch
+import re
 from typing import Any, NoReturn, TypeVar
 
 from node.broker.access.localize import localize
@@ -18,6 +20,7 @@ T = TypeVar("T")
 NAMES_CACHED = 1_024
 """Maximum allowed names that a session caches for each right."""
 GRANT_ADVICE = "ask an administrator to add it with `plait user grant`"
+_EVERY_NAME = (fnmatch.translate("*"), ".*", "^.*", "^.*$")
 
 
 class Guard:
@@ -115,6 +118,14 @@ class Guard:
 
     def may_share(self, right: Right, key: str) -> bool:
         return self.unrestricted or (self.names.owner(key)[0], right) in self._control.rules(self.user)
+
+    def rules_here(self, right: Right) -> list[re.Pattern[str]]:
+        """Return the user's patterns for `right` in the session's namespace."""
+        return self._control.rules(self.user).get((self.names.name, right), [])
+
+    def may_all(self, right: Right) -> bool:
+        """Return whether the user has `right` on every possible name in the session's namespace."""
+        return self.unrestricted or any(rule.pattern in _EVERY_NAME for rule in self.rules_here(right))
 
     def refuse(self, missing: str, advice: str = GRANT_ADVICE) -> NoReturn:
         """Raise PermissionDenied, or AuthenticationFailed if the user was deleted."""

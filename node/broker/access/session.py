@@ -17,6 +17,7 @@ from node.broker.access.kafka.transactional_producers import SessionProducers
 from node.broker.access.lease_holders import LeaseHolders
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.overview import SessionOverview
+from node.broker.access.policies import SessionPolicies
 from node.broker.access.redis.keys import SessionKeys
 from node.broker.access.redis.pubsub import SessionPubSub
 from node.broker.access.redis.streams import SessionStreamAdmin, SessionStreamGroups, SessionStreams
@@ -61,6 +62,7 @@ class BrokerSession:
         self.publisher = SessionPublisher(broker, guard)
         self.exchanges = SessionExchanges(broker, guard)
         self.fanouts = SessionFanouts(broker, guard, self.exchanges)
+        self.policies = SessionPolicies(broker, guard, self.exchanges)
         self.pubsub = SessionPubSub(broker, guard)
         self.reader = SessionReader(broker, guard)
         self.logs = SessionLogs(broker, guard)

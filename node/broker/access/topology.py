@@ -27,6 +27,8 @@ class TopicView(Struct, frozen=True):
     groups: tuple[int, ...]
     """The Raft group of each partition."""
     created_ms: int = 0
+    declared: Settings | None = None
+    """The settings without policies, if any applies."""
 
     @property
     def partitions(self) -> int:
@@ -136,4 +138,5 @@ class SessionTopology(GuardedService):
 
 
 def _view(name: str, topic: Topic) -> TopicView:
-    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms)
+    declared = topic.declared if topic.overlay else None
+    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms, declared)

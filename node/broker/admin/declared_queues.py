@@ -43,6 +43,8 @@ class QueueStatus(Struct, frozen=True):
     """The part of `ready` that waits for a delay to end."""
     dead_letters: int = 0
     """Messages that wait to move to the dead-letter queue. They are not part of `ready`."""
+    declared: dict[str, Any] = {}
+    """The settings without policies, which a redeclaration compares."""
 
 
 class DeclaredQueues(BrokerService):
@@ -120,7 +122,9 @@ class DeclaredQueues(BrokerService):
         leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
         settings = settings_to_mapping(topic.settings)
         dead_letters = sum(each.dead_letters for each in counts)
-        return QueueStatus(topic.topic_id, topic.kind, settings, ready, consumers, leased, delayed, dead_letters)
+        declared = settings_to_mapping(topic.declared) if topic.overlay else settings
+        figures = ready, consumers, leased, delayed, dead_letters
+        return QueueStatus(topic.topic_id, topic.kind, settings, *figures, declared)
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())

@@ -22,6 +22,11 @@ def sources_first(entries: list[Entry]) -> list[Entry]:
     for entry in entries:
         for source, target in _edges(entry):
             targets[source].append(target)
+    # Patterns are not evaluated here, so every exchange may lead to a policy's alternate exchange.
+    alternates = [each["definition"].get(ALTERNATE_EXCHANGE) for each in entries if each["type"] == "policy"]
+    for each in entries if any(alternates) else ():
+        if each["type"] == "exchange":
+            targets["exchange", each["name"]] += [("exchange", name) for name in alternates if name]
     seen: set[Node] = set()
     finished: list[Node] = []
     stack: list[tuple[Node, Iterator[Node]]] = [(("", ""), reversed(topics))]
@@ -36,7 +41,7 @@ def sources_first(entries: list[Entry]) -> list[Entry]:
 
 
 def _edges(entry: Entry) -> Iterator[tuple[Node, Node]]:
-    settings = entry.get("settings", {})
+    settings = entry.get("settings", {}) | entry.get("policy_dead_letter", {})
     source: Node = "queue", entry.get("topic") or entry.get("name", "")
     if settings.get("dead_letter"):
         yield source, ("queue", settings["dead_letter"])

@@ -30,6 +30,7 @@ from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitE
 from plait.wire.native.requests.backup import MARKER_PREFIX, BackupStrings
 from plait.wire.native.requests.core import Change, Delete
 from plait.wire.native.responses import Described, Empty
+from plait.wire.queue_arguments import DURATION_MS_MAX
 
 T = TypeVar("T")
 REQUESTS_IN_FLIGHT = 16
@@ -68,6 +69,9 @@ class Restore:
         for entry in read_entries(self._directory, DEFINITIONS):
             if (entry["type"], entry.get("name")) in own:
                 self.kept += [] if entry in existing else [entry]
+            elif entry["type"] == "policy" and "expires" in entry["definition"]:
+                early.append(entry | {"definition": entry["definition"] | {"expires": DURATION_MS_MAX}})
+                late.append(entry)
             elif _is_late(entry):
                 late.append(entry)
             elif entry["type"] not in ("authentication", "string"):
@@ -185,7 +189,7 @@ def _is_content(entry: Entry, user: str) -> bool:
     """Return whether an entry makes a cluster non-empty. Settings and the administrator do not."""
     if entry["type"] == "user":
         return entry["name"] not in ("admin", user)
-    return entry["type"] in ("queue", "topic", "exchange", "namespace", "string")
+    return entry["type"] in ("queue", "topic", "exchange", "namespace", "string", "policy")
 
 
 def _advice(entry: Entry, error: PlaitError) -> str:

@@ -24,7 +24,7 @@ app = App(name="import", help="Import another broker's definitions.")
 def rabbitmq(
     file: Annotated[str, Parameter(allow_leading_hyphen=True)], /, *, options: Options = DEFAULT_OPTIONS
 ) -> int:
-    """Create the vhosts, exchanges, queues, bindings, users and permissions of a RabbitMQ export.
+    """Create the vhosts, policies, exchanges, queues, bindings, users and permissions of a RabbitMQ export.
 
     Lists what it could not map, and exits with 1 if one of these objects could not be created. It changes and
     deletes nothing, so it can be repeated. The export of a single vhost goes to --namespace.
@@ -62,4 +62,5 @@ def rabbitmq(
 
 
 def _listing(counts: dict[str, int]) -> str:
-    return ", ".join(f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in counts.items() if count)
+    plurals = {kind: "policies" if kind == "policy" else f"{kind}s" for kind in counts}
+    return ", ".join(f"{n:,} {kind if n == 1 else plurals[kind]}" for kind, n in counts.items() if n)

@@ -100,7 +100,11 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         print_json({**found.details, "subscriptions": subscriptions})
         return
     settings = [{"setting": key, "value": format_setting(key, value)} for key, value in found.settings.items()]
-    print_table(settings, ("setting", "value"), f"{kind} {name}")
+    for row in settings:
+        if source := found.setting_sources.get(key := row["setting"]):
+            source += f" (without it: {format_setting(key, found.details['declared_settings'][key])})"
+        row["source"] = source or kind
+    print_table(settings, ("setting", "value", *(["source"] if found.setting_sources else ())), f"{kind} {name}")
     print()
     print_table(_partitions(found), PARTITION_COLUMNS[kind])
     for line in _pending_dead_letters(found):

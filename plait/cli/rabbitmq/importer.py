@@ -6,21 +6,22 @@ import re
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 import msgspec
 
 from plait import Client, Exchange, PlaitError, connect
 from plait.cli.rabbitmq.definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table, User
-from plait.cli.rabbitmq.policies import MAPPED_KEYS, effective, with_policy
 from plait.client.exchange import ExchangeType
 from plait.wire.errors import AuthenticationFailed, Closed, NameInvalid, NotFound
 from plait.wire.names import ESCAPE, collides
-from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
+from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.queue_arguments import ARGUMENTS, parse_declaration
 
 T = TypeVar("T", bound=InHost)
-KINDS = ("vhost", "exchange", "queue", "binding", "user", "permission")
+KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")
+_DROPPED_KEYS = ("ha-", "federation-", "shards-per-node", "routing-key")
+_NO_EFFECT = {"queue-version": 2}
 _INFORMATIONAL_PARAMETERS = (
     "cluster_name",
     "internal_cluster_id",
@@ -93,19 +94,24 @@ class Importer:
 
     async def _import_host(self, client: Client, host: str) -> None:
         found = self._definitions
-        policies = self._usable(self._in(host, found.policies), host)
-        operator_policies = self._usable(self._operator_policies(host), host)
+        known = {(each["name"], each["operator"]) for each in await client.policies()}
+        for operator, policies in ((False, self._in(host, found.policies)), (True, self._operator_policies(host))):
+            for policy in policies:
+                with self._attempt("policy", host, policy.name):
+                    if (policy.name, operator) not in known:
+                        await self._set_policy(client, host, policy, operator)
+                    self._count("policy", (policy.name, operator) in known)
         exchanges = {each["name"] for each in await client.exchanges()}
         queues = {each.name for each in await client.list()}
         bindings: dict[str, set[bytes]] = {}
         for exchange in self._in(host, found.exchanges):
             if exchange.name not in PREDECLARED:
                 with self._attempt("exchange", host, exchange.name):
-                    await _declare_exchange(client, exchange, policies)
+                    await _declare_exchange(client, exchange)
                     self._count("exchange", exchange.name in exchanges)
         for queue in self._in(host, found.queues):
             with self._attempt("queue", host, queue.name):
-                await self._declare_queue(client, host, queue, [policies, operator_policies])
+                await self._declare_queue(client, host, queue)
                 self._count("queue", self._queue_name(host, queue.name) in queues)
         for binding in self._in(host, found.bindings):
             if binding.source:  # the default exchange binds every queue by itself
@@ -124,18 +130,12 @@ class Importer:
         wanted = {"destination": name, "to": to, "routing_key": key, "arguments": binding.arguments}
         return _fingerprint(wanted) in known[source.name]
 
-    async def _declare_queue(self, client: Client, host: str, queue: Resource, layers: list[list[Policy]]) -> None:
+    async def _declare_queue(self, client: Client, host: str, queue: Resource) -> None:
         arguments = {"x-queue-type": queue.type or "classic"} | queue.arguments
         flags = {"durable": queue.durable, "auto_delete": queue.auto_delete}
         declared = parse_declaration(queue.name, host, arguments, **flags)
-        for policies in layers:
-            queue_type = declared.arguments["x-queue-type"]
-            arguments = with_policy(arguments, effective(policies, queue.name, queue_type), queue_type)
-        # Clients redeclare a queue without its policy, so the record of its declaration must not include that.
-        settings = parse_declaration(queue.name, host, arguments, **flags).settings()
-        settings["attributes"] = declared.settings()["attributes"]
         await (client.topic if declared.kind == "topic" else client.queue)(
-            self._queue_name(host, queue.name), **settings
+            self._queue_name(host, queue.name), **declared.settings()
         )
         if ignored := [name for name in queue.arguments if name not in ARGUMENTS]:
             self._note("queue", host, queue.name, f"these arguments have no effect: {', '.join(ignored)}")
@@ -178,21 +178,19 @@ class Importer:
                     self._note("policy", host, each.name, f"it is invalid: {error}")
         return policies
 
-    def _usable(self, policies: list[Policy], host: str) -> list[Policy]:
-        usable = []
-        for policy in policies:
-            try:
-                re.compile(policy.pattern)
-            except (re.error, RecursionError, OverflowError) as error:
-                self._note("policy", host, policy.name, f"its pattern is not a Python regular expression: {error}")
-                continue
-            usable.append(policy)
-            reason = "it applies only to the imported queues and exchanges, not to those declared later"
-            if ignored := [key for key in policy.definition if key not in MAPPED_KEYS]:
-                unknown = f"these keys have no equivalent: {', '.join(ignored)}"
-                reason = unknown if len(ignored) == len(policy.definition) else f"{reason}; {unknown}"
-            self._note("policy", host, policy.name, reason)
-        return usable
+    async def _set_policy(self, client: Client, host: str, policy: Policy, operator: bool) -> None:
+        """RabbitMQ 3 exports keys of mirroring and plugins, which are left out so that the others apply."""
+        definition = {key: value for key, value in policy.definition.items() if not key.startswith(_DROPPED_KEYS)}
+        if dropped := [key for key in policy.definition if key not in definition]:
+            self._note("policy", host, policy.name, f"these keys have no equivalent: {', '.join(dropped)}")
+        await client.set_policy(
+            policy.name,
+            policy.pattern,
+            definition or _NO_EFFECT,  # it still hides the policies with a lower priority
+            apply_to=policy.apply_to,
+            priority=policy.priority,
+            operator=operator,
+        )
 
     def _note_unsupported(self) -> None:
         found = self._definitions
@@ -236,17 +234,14 @@ class Importer:
             self.unmapped.append(Unmapped(kind, host, name, str(error), True))
 
 
-async def _declare_exchange(client: Client, exchange: Resource, policies: list[Policy]) -> None:
-    arguments: dict[str, Any] = dict(exchange.arguments)
-    if alternate := effective(policies, exchange.name, "exchange").get(ALTERNATE_EXCHANGE):
-        arguments[POLICY_ALTERNATE_EXCHANGE] = alternate
+async def _declare_exchange(client: Client, exchange: Resource) -> None:
     await client.exchange(
         exchange.name,
         cast(ExchangeType, exchange.type or "direct"),  # the broker checks it
         durable=exchange.durable,
         auto_delete=exchange.auto_delete,
         internal=exchange.internal,
-        arguments=arguments,
+        arguments=exchange.arguments,
     )
 
 

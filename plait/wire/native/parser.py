@@ -15,6 +15,7 @@ from plait.wire.native.requests import (  # noqa: F401 - importing a module regi
     core,
     exchanges,
     permissions,
+    policies,
     queue_admin,
     receive,
     subscriptions,

@@ -26,8 +26,8 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         code, output = cli("import", "rabbitmq", EXPORT, "--json")
         report = json.loads(output)
         root = counted == "existing"  # the vhost "/" always exists
-        assert list(report[counted].values()) == [1 + root, 2, 3, 4, 2, 1], report
-        assert list(report[empty].values()) == [1 - root, 0, 0, 0, 0, 0], report
+        assert list(report[counted].values()) == [1 + root, 3, 2, 3, 4, 2, 1], report
+        assert list(report[empty].values()) == [1 - root, 0, 0, 0, 0, 0, 0], report
         assert (code, [each["name"] for each in report["unmapped"] if each["failed"]]) == (1, ["shards"])
     for text in ("ha-mode", "x-queue-mode", "monitoring", "shovel", "topic permission", "default queue type"):
         assert text in output
@@ -39,6 +39,8 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         settings = client.describe("orders").settings
         names = ("message_ttl_ms", "max_backlog_records", "dead_letter_exchange")
         assert [settings[name] for name in names] == [60_000, 500, "unrouted"]
+        channel.queue_declare("orders.later", durable=True)
+        assert client.describe("orders.later").setting_sources["message_ttl_ms"] == "policy retry"
         assert [client.exchange("amq.topic").publish(b"m", key) for key in ("order.new", "other")] == [2, 1]
         (granted,) = next(each["permissions"] for each in client.users() if each["name"] == "checkout")
         assert (granted["read"], granted["configure"]) == (["*"], [])

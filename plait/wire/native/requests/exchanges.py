@@ -8,7 +8,7 @@ from plait.wire.native.fields import U31, choice
 ALTERNATE_EXCHANGE = "alternate-exchange"
 """Argument naming the exchange for unroutable messages."""
 POLICY_ALTERNATE_EXCHANGE = "x-policy-alternate-exchange"
-"""The same from an imported RabbitMQ policy. Clients do not declare it, so a redeclaration does not compare it."""
+"""The same from a RabbitMQ policy that an earlier version imported. A redeclaration does not compare it."""
 PREDECLARED = {
     "": "direct",
     "amq.direct": "direct",

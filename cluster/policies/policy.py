@@ -1,0 +1,159 @@
+"""A policy, the keys of its definition, and how a policy and an operator policy combine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from difflib import get_close_matches
+from typing import Any, Literal
+
+from msgspec import Struct
+
+from cluster.model.field_tables import check_short_text, encode_arguments
+from cluster.policies.patterns import check_pattern
+from plait.wire.errors import SettingInvalid
+from plait.wire.names import NAME_BYTES_MAX
+from plait.wire.queue_arguments import interval_ms
+
+Target = Literal["exchange", "classic", "quorum", "stream"]
+_QUEUES: tuple[Target, ...] = ("classic", "quorum")
+_ALL: tuple[Target, ...] = (*_QUEUES, "stream")
+APPLY_TO: dict[str, tuple[Target, ...]] = {
+    "all": (*_ALL, "exchange"),
+    "queues": _ALL,
+    "exchanges": ("exchange",),
+    "classic_queues": ("classic",),
+    "quorum_queues": ("quorum",),
+    "streams": ("stream",),
+}
+
+
+class _Values(Struct, frozen=True):
+    description: str
+    has: Callable[[Any], bool]
+
+
+def _integers(low: int) -> _Values:
+    return _Values(f"a whole number from {low}", lambda value: type(value) is int and low <= value < 2**63)
+
+
+def _one_of(*choices: object) -> _Values:
+    listing = ", ".join(map(str, choices))
+    return _Values(f"one of {listing}", lambda value: type(value) is type(choices[0]) and value in choices)
+
+
+_NAMES = _Values(
+    f"text of at most {NAME_BYTES_MAX} bytes",
+    lambda value: type(value) is str and len(value.encode()) <= NAME_BYTES_MAX,
+)
+_AGES = _Values("an age such as 7D or 30m", lambda value: type(value) is str and bool(interval_ms(value)))
+_LOCATORS = _one_of("client-local", "balanced", "random", "least-leaders", "min-masters")
+
+
+class _Key(Struct, frozen=True):
+    values: _Values
+    queue_types: tuple[Target, ...]
+    """As in RabbitMQ, a policy with the key does not match a queue of another type."""
+    for_operators: bool = False
+
+
+KEYS = {
+    "message-ttl": _Key(_integers(0), _QUEUES, True),
+    "expires": _Key(_integers(1), _QUEUES, True),
+    "max-length": _Key(_integers(0), _QUEUES, True),
+    "max-length-bytes": _Key(_integers(0), _ALL, True),
+    "overflow": _Key(_one_of("drop-head", "reject-publish", "reject-publish-dlx"), _QUEUES, True),
+    "delivery-limit": _Key(_Values("a whole number", _integers(-(2**63)).has), ("quorum",), True),
+    "dead-letter-exchange": _Key(_NAMES, _QUEUES),
+    "dead-letter-routing-key": _Key(_NAMES, _QUEUES),
+    "dead-letter-strategy": _Key(_one_of("at-most-once", "at-least-once"), ("quorum",)),
+    "consumer-timeout": _Key(_integers(0), _ALL),
+    "max-age": _Key(_AGES, ("stream",)),
+    "alternate-exchange": _Key(_NAMES, _ALL),
+    # These tune RabbitMQ's storage and placement, and have no effect here.
+    "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
+    "queue-version": _Key(_one_of(1, 2), _ALL, True),
+    "queue-leader-locator": _Key(_LOCATORS, _ALL),
+    "queue-master-locator": _Key(_LOCATORS, ("classic",)),
+    "target-group-size": _Key(_integers(1), ("quorum",), True),
+    "max-in-memory-length": _Key(_integers(0), ("quorum",), True),
+    "max-in-memory-bytes": _Key(_integers(0), ("quorum",), True),
+    "initial-cluster-size": _Key(_integers(0), ("stream",)),
+    "stream-max-segment-size-bytes": _Key(_integers(0), ("stream",)),
+    "stream-filter-size-bytes": _Key(_integers(16), _ALL),
+}
+
+
+class Policy(Struct, frozen=True):
+    name: str
+    pattern: str
+    """A regular expression that is searched for in names, without their namespace."""
+    apply_to: str = "all"
+    priority: int = 0
+    definition: dict[str, Any] = {}
+    operator: bool = False
+
+    @property
+    def targets(self) -> set[Target]:
+        found = set(APPLY_TO[self.apply_to])
+        return found.intersection(*((*KEYS[key].queue_types, "exchange") for key in self.definition))
+
+
+class AppliedPolicies(Struct, frozen=True):
+    """The names of the policies that apply to a queue, topic or exchange, and their combined definition."""
+
+    policy: str | None = None
+    operator_policy: str | None = None
+    definition: dict[str, Any] = {}
+    operator_keys: Collection[str] = ()
+    """The keys whose values come from the operator policy."""
+
+    def source(self, key: str) -> str:
+        return f"operator policy {self.operator_policy}" if key in self.operator_keys else f"policy {self.policy}"
+
+
+NO_POLICIES = AppliedPolicies()
+
+
+def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
+    """Of two numbers the lower one applies. Otherwise the operator policy wins."""
+    if operator is None:
+        return NO_POLICIES if policy is None else AppliedPolicies(policy.name, None, policy.definition)
+    own = policy.definition if policy else {}
+    imposed = {
+        key: value
+        for key, value in operator.definition.items()
+        if key not in own or type(value) is not int or lower(value, own[key]) == value
+    }
+    return AppliedPolicies(policy.name if policy else None, operator.name, own | imposed, tuple(imposed))
+
+
+def lower(first: int, second: int) -> int:
+    """Return the stricter of two limits. A negative one means unlimited."""
+    return min(first, second, key=lambda limit: (limit < 0, limit))
+
+
+def check_policy(policy: Policy) -> None:
+    """Raises NameInvalid, BadRequest or SettingInvalid."""
+    check_fields(policy)
+    check_pattern(policy.pattern)
+
+
+def check_fields(policy: Policy) -> None:
+    """Check all but the pattern, whose validity may depend on the version of RE2."""
+    check_short_text("policy name", policy.name, 1)
+    encode_arguments(policy.definition)
+    if policy.apply_to not in APPLY_TO:
+        raise SettingInvalid(f"apply-to must be one of {', '.join(APPLY_TO)}, not {policy.apply_to!r:.60}")
+    if type(policy.priority) is not int or abs(policy.priority) >= 2**63:
+        raise SettingInvalid(f"a policy's priority must be a 64-bit whole number, not {policy.priority!r:.60}")
+    if not policy.definition:
+        raise SettingInvalid("no policy provided: the definition needs at least one key, such as max-length")
+    known = [name for name, key in KEYS.items() if key.for_operators or not policy.operator]
+    for name, value in policy.definition.items():
+        if name not in known:
+            close = get_close_matches(name, known, n=1, cutoff=0.8)
+            hint = f"did you mean {close[0]}?" if close else f"use {', '.join(known)}"
+            kind = "operator policy" if policy.operator else "policy"
+            raise SettingInvalid(f"{name!r} is not a recognised {kind} setting; {hint}")
+        if not (values := KEYS[name].values).has(value):
+            raise SettingInvalid(f"policy setting {name} must be {values.description}, not {value!r:.60}")

@@ -1,0 +1,143 @@
+"""The catalogue's policies, and the choice of those that apply to a name."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import astuple
+
+from cluster.exchanges.virtual_hosts import ROOT, VirtualHosts
+from cluster.model.definition_commands import DeletePolicy, PutPolicy
+from cluster.model.topic_settings import Settings
+from cluster.policies.patterns import PatternSet
+from cluster.policies.policy import NO_POLICIES, AppliedPolicies, Policy, Target, check_fields, combine
+from cluster.policies.settings import Overlay, overlay, target_of
+from plait.wire.errors import LimitReached, NotFound
+from plait.wire.names import ESCAPE
+
+POLICIES_MAX = 10_000
+"""Maximum policies and operator policies per cluster."""
+HOST_POLICIES_MAX = 1_000
+"""The same per virtual host."""
+CACHED_MAX = 1_024
+"""Maximum choices of policies, and overlays, that are cached per virtual host."""
+
+
+class _Chooser:
+    """One virtual host's policies, compiled. Most queues are declared alike, so they share the results."""
+
+    def __init__(self, policies: list[Policy]) -> None:
+        self._policies = sorted(policies, key=lambda each: (-each.priority, each.name))
+        self._patterns = PatternSet([each.pattern for each in self._policies])
+        self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
+        self._overlays: dict[tuple[str | None, str | None, str], Overlay] = {}
+
+    def choose(self, name: str, target: Target) -> AppliedPolicies:
+        key = self._patterns.matching(name), target
+        if (found := self._choices.get(key)) is None:
+            if len(self._choices) >= CACHED_MAX:
+                self._choices.clear()
+            matching = [self._policies[at] for at in sorted(key[0]) if target in self._policies[at].targets]
+            best = {each.operator: each for each in reversed(matching)}
+            found = self._choices[key] = combine(best.get(False), best.get(True))
+        return found
+
+    def overlay(self, name: str, declared: Settings) -> Overlay | None:
+        chosen = self.choose(name, target_of(declared))
+        if chosen is NO_POLICIES:
+            return None
+        key = chosen.policy, chosen.operator_policy, repr(declared.attributes)  # in which 1 and True differ
+        found = self._overlays.get(key)
+        if found is None or (found.declared is not declared and found.declared != declared):
+            if len(self._overlays) >= CACHED_MAX:
+                self._overlays.clear()
+            found = self._overlays[key] = overlay(declared, chosen)
+        return found
+
+
+class Policies:
+    """Only the catalogue modifies them. Of equal priorities, the policy whose name sorts first applies."""
+
+    def __init__(self, hosts: VirtualHosts) -> None:
+        self._hosts = hosts
+        self._by_host: dict[str, dict[tuple[bool, str], Policy]] = {}
+        self._choosers: dict[str, _Chooser] = {}
+
+    def __len__(self) -> int:
+        return sum(map(len, self._by_host.values()))
+
+    def get(self, host: str, name: str, operator: bool) -> Policy | None:
+        return self._by_host.get(host, {}).get((operator, name))
+
+    def all(self, host: str) -> list[Policy]:
+        """Return the policies by name, and then the operator policies."""
+        return [policy for _, policy in sorted(self._by_host.get(host, {}).items())]
+
+    def of_exchange(self, host: str, name: str) -> AppliedPolicies:
+        return self._chooser(host).choose(name, "exchange") if host in self._by_host else NO_POLICIES
+
+    def overlay(self, key: str, declared: Settings) -> Overlay | None:
+        """Return what policies make of a queue or topic, or None if none applies."""
+        if not self._by_host:
+            return None
+        host, name = self.owner(key)
+        return self._chooser(host).overlay(name, declared) if host in self._by_host else None
+
+    def owner(self, key: str) -> tuple[str, str]:
+        """Return the virtual host of a queue or topic, and its name there."""
+        namespace, dot, name = key.lstrip(ESCAPE).partition(".")
+        host = self._hosts.of_namespace(namespace) if namespace and dot else None
+        if host is None:
+            return ROOT, key
+        return (ROOT, key.removeprefix(ESCAPE)) if key.startswith(ESCAPE) else (host.name, name)
+
+    def put(self, command: PutPolicy) -> bool:
+        """Return whether the state changed. Raises NameInvalid, BadRequest, SettingInvalid or LimitReached."""
+        host, name, pattern, apply_to, priority, definition, operator, _ = astuple(command)
+        policy = Policy(name, pattern, apply_to, priority, dict(definition), operator)
+        check_fields(policy)
+        existing = self.get(host, name, operator)
+        is_full = len(self._by_host.get(host, ())) >= HOST_POLICIES_MAX or len(self) >= POLICIES_MAX
+        if existing is None and is_full:
+            raise LimitReached(
+                f"policy {name!r} was not created: a namespace has at most {HOST_POLICIES_MAX:,} and a cluster "
+                f"{POLICIES_MAX:,}; delete some first",
+                reason="policies",
+            )
+        if policy == existing:
+            return False
+        self._store(host, policy)
+        return True
+
+    def delete(self, command: DeletePolicy) -> bool:
+        """Raises NotFound."""
+        host = command.host
+        if self.get(host, command.name, command.operator) is None:
+            raise NotFound(f"there is no policy {command.name!r:.300}; nothing was deleted")
+        del self._by_host[host][command.operator, command.name]
+        self._choosers.pop(host, None)
+        if not self._by_host[host]:
+            self.drop_host(host)
+        return True
+
+    def drop_host(self, host: str) -> None:
+        self._by_host.pop(host, None)
+        self._choosers.pop(host, None)
+
+    def to_snapshot(self) -> list[list[Any]]:
+        return [[host, *astuple(each)] for host in sorted(self._by_host) for each in self.all(host)]
+
+    def restore(self, rows: Sequence[Sequence[Any]]) -> None:
+        self._by_host, self._choosers = {}, {}
+        for host, *fields in rows:
+            self._store(host, Policy(*fields))
+
+    def _store(self, host: str, policy: Policy) -> None:
+        self._by_host.setdefault(host, {})[policy.operator, policy.name] = policy
+        self._choosers.pop(host, None)
+
+    def _chooser(self, host: str) -> _Chooser:
+        if host not in self._choosers:
+            self._choosers[host] = _Chooser(self.all(host))
+        return self._choosers[host]
