@@ -73,7 +73,7 @@ KEYS = {
     "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
     "queue-version": _Key(_one_of(1, 2), _ALL, True),
     "queue-leader-locator": _Key(_LOCATORS, _ALL),
-    "queue-master-locator": _Key(_LOCATORS, ("classic",)),
+    "queue-master-locator": _Key(_LOCATORS, ("classic",), True),
     "target-group-size": _Key(_integers(1), ("quorum",), True),
     "max-in-memory-length": _Key(_integers(0), ("quorum",), True),
     "max-in-memory-bytes": _Key(_integers(0), ("quorum",), True),

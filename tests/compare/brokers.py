@@ -58,7 +58,7 @@ def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
     return [*flags, "--admin-password-file", folder / "password"], connect
 
 
-def rabbitmq(processes: Processes, nodes: int, extra_settings: str = "") -> Cluster:
+def rabbitmq(processes: Processes, nodes: int, extra_settings: str = "", plugins: str = "") -> Cluster:
     prefix = install.rabbitmq()
     epmd_port, *ports = free_ports(1 + 2 * nodes)
     amqp, distribution = ports[:nodes], ports[nodes:]
@@ -70,6 +70,7 @@ def rabbitmq(processes: Processes, nodes: int, extra_settings: str = "") -> Clus
         (folder / ".erlang.cookie").touch(0o600)
         (folder / ".erlang.cookie").write_text(cookie)
         environments.append(rabbitmq_environment(folder, amqp[n], epmd_port, distribution[n]))
+        (folder / "enabled_plugins").write_text(f"[{plugins}].")
     members = "".join(
         f"cluster_formation.classic_config.nodes.{n} = {environment['RABBITMQ_NODENAME']}\n"
         for n, environment in enumerate(environments, 1)

@@ -98,8 +98,16 @@ class Importer:
         for operator, policies in ((False, self._in(host, found.policies)), (True, self._operator_policies(host))):
             for policy in policies:
                 with self._attempt("policy", host, policy.name):
+                    definition = self._supported(host, policy)
                     if (policy.name, operator) not in known:
-                        await self._set_policy(client, host, policy, operator)
+                        await client.set_policy(
+                            policy.name,
+                            policy.pattern,
+                            definition,
+                            apply_to=policy.apply_to,
+                            priority=policy.priority,
+                            operator=operator,
+                        )
                     self._count("policy", (policy.name, operator) in known)
         exchanges = {each["name"] for each in await client.exchanges()}
         queues = {each.name for each in await client.list()}
@@ -178,19 +186,12 @@ class Importer:
                     self._note("policy", host, each.name, f"it is invalid: {error}")
         return policies
 
-    async def _set_policy(self, client: Client, host: str, policy: Policy, operator: bool) -> None:
+    def _supported(self, host: str, policy: Policy) -> Table:
         """RabbitMQ 3 exports keys of mirroring and plugins, which are left out so that the others apply."""
         definition = {key: value for key, value in policy.definition.items() if not key.startswith(_DROPPED_KEYS)}
         if dropped := [key for key in policy.definition if key not in definition]:
             self._note("policy", host, policy.name, f"these keys have no equivalent: {', '.join(dropped)}")
-        await client.set_policy(
-            policy.name,
-            policy.pattern,
-            definition or _NO_EFFECT,  # it still hides the policies with a lower priority
-            apply_to=policy.apply_to,
-            priority=policy.priority,
-            operator=operator,
-        )
+        return definition or _NO_EFFECT  # it still hides the policies with a lower priority
 
     def _note_unsupported(self) -> None:
         found = self._definitions

@@ -110,6 +110,16 @@ def a_limit_applies_to_stored_messages_until_it_is_removed(queue_type, host):
     host.holds("q", [3, 4, 0, 1])
 
 
+def a_new_ttl_spares_stored_messages(queue_type, host):
+    host.declare("q", queue_type)
+    host.fill("q", 2)
+    host.set_policy("p", "^q", {"message-ttl": 0, **host.dead_letters_to("dead")})
+    host.declare("q2", queue_type)
+    host.fill("q2", 1)
+    host.holds("dead", [0])
+    host.holds("q", [0, 1])
+
+
 def the_lower_delivery_limit_applies(host):
     host.set_policy("p", "^q", {"delivery-limit": -1, **host.dead_letters_to("dead")})
     host.set_policy("p", "^q", {"delivery-limit": 1}, operator=True)
@@ -174,6 +184,7 @@ SCENARIOS = {
     **_variants(the_operator_policy_decides_overflow),
     **_variants(each_dead_letter_argument_wins, *_BY_TYPE),
     **_variants(a_limit_applies_to_stored_messages_until_it_is_removed, *_BY_TYPE),
+    **_variants(a_new_ttl_spares_stored_messages, *_BY_TYPE),
     **_variants(the_lower_delivery_limit_applies),
     **_variants(an_unused_queue_expires, *_BY_TYPE),
     **_variants(the_alternate_exchange_argument_wins),

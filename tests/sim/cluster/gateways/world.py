@@ -21,6 +21,7 @@ from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
+from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.strings import Strings
@@ -36,6 +37,7 @@ WORKLOADS = {
     "kafka groups": KafkaGroups,
     "redis groups": RedisGroups,
     "merged publishes": MergedPublishes,
+    "policies": Policies,
 }
 
 

@@ -1,0 +1,137 @@
+"""Runs the policy scenarios on RabbitMQ 4.2. tests/integration/amqp/test_policies.py runs them on Plait."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import warnings
+from base64 import b64encode
+from contextlib import closing
+from functools import partial
+from http.client import HTTPConnection
+
+import pika
+import pytest
+
+from cluster.policies.policy import KEYS, Policy, check_policy
+from plait.wire.errors import SettingInvalid
+from tests.compare import brokers
+from tests.compare.processes import Processes
+from tests.integration.amqp.broker import wait_until
+from tests.integration.amqp.policy_scenarios import SCENARIOS, Host
+
+pytestmark = pytest.mark.verify
+VALUES = (-1, 0, 1, 2, 16, 1.5, True, "", "7D", "lazy", "balanced", "drop-head", "at-least-once")
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory):
+    """The AMQP and management ports of RabbitMQ."""
+    if not shutil.which("micromamba"):
+        pytest.skip("micromamba is needed to install RabbitMQ 4.2")
+    (management,) = brokers.free_ports(1)
+    settings = f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {management}\n"
+    settings += "collect_statistics_interval = 500\n"
+    with Processes(tmp_path_factory.mktemp("policies") / "rabbitmq") as processes:
+        amqp = brokers.rabbitmq(processes, 1, settings, plugins="rabbitmq_management").ports["amqp"]
+        brokers.wait_for_ports(processes, [management])
+        yield amqp, management
+
+
+class Api:
+    def __init__(self, port):
+        self._port, self.vhost = port, f"policies-{os.urandom(6).hex()}"
+
+    def request(self, method, path, body=None):
+        headers = {
+            "Content-Type": "application/json",
+            "Authorization": f"Basic {b64encode(b'guest:guest').decode()}",
+        }
+        with closing(HTTPConnection("127.0.0.1", self._port)) as connection:
+            connection.request(method, f"/api/{path}", body and json.dumps(body), headers)
+            response = connection.getresponse()
+            return response.status < 300, json.loads(response.read() or "null")
+
+    def accepts(self, name, pattern, definition, *, apply_to="all", priority=0, operator=False):
+        body = {"pattern": pattern, "definition": definition, "apply-to": apply_to, "priority": priority}
+        return self.request("PUT", f"{'operator-' * operator}policies/{self.vhost}/{name}", body)[0]
+
+    def set_policy(self, *arguments, **options):
+        assert self.accepts(*arguments, **options)
+
+    def delete_policy(self, name):
+        assert self.request("DELETE", f"policies/{self.vhost}/{name}")[0]
+
+
+@pytest.fixture
+def api(ports):
+    opened = Api(ports[1])
+    assert opened.request("PUT", f"vhosts/{opened.vhost}")[0]
+    yield opened
+    opened.request("DELETE", f"vhosts/{opened.vhost}")
+
+
+@pytest.fixture
+def host(ports, api):
+    parameters = pika.ConnectionParameters("127.0.0.1", ports[0], api.vhost)
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        connection = pika.BlockingConnection(parameters)
+    with connection:
+        yield Host(connection, api.set_policy, api.delete_policy)
+
+
+def is_valid(policy):
+    try:
+        check_policy(policy)
+    except SettingInvalid:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_rabbitmq_gives_the_expected_outcome(host, scenario):
+    SCENARIOS[scenario](host)
+
+
+@pytest.mark.parametrize("operator", [False, True])
+def test_the_same_definitions_are_valid(api, operator):
+    definitions = [{key: value} for key in (*KEYS, "ha-mode", "max-priority") for value in VALUES]
+    differing = [
+        each
+        for each in definitions
+        if api.accepts("p", "q", each, operator=operator) != is_valid(Policy("p", "q", "all", 0, each, operator))
+    ]
+    assert differing == []
+
+
+def test_a_streams_policy_wins_over_a_lower_argument(host):
+    host.set_policy("p", "^kept$", {"max-length-bytes": 1_000_000})
+    host.channel.basic_qos(prefetch_count=100)
+
+    def first_message(name):
+        method, _, body = next(host.channel.consume(name, arguments={"x-stream-offset": "first"}))
+        host.channel.basic_ack(method.delivery_tag)
+        host.channel.close()
+        host.channel = host.connection.channel()
+        host.channel.basic_qos(prefetch_count=100)
+        return body
+
+    for name in ("kept", "trimmed"):
+        host.declare(name, "stream", {"x-max-length-bytes": 500, "x-stream-max-segment-size-bytes": 100})
+        host.fill(name, 50)
+    wait_until(lambda: first_message("trimmed") != b"0")
+    assert first_message("kept") == b"0"
+
+
+def test_each_key_matches_the_same_queue_types(api, host):
+    expected = {}
+    for key in KEYS.keys() - {"expires"}:
+        candidates = (Policy(key, f"^{key}[.]", definition={key: value}) for value in reversed(VALUES))
+        policy = next(filter(is_valid, candidates))
+        api.set_policy(key, policy.pattern, policy.definition)
+        for queue_type in ("classic", "quorum", "stream"):
+            host.declare(f"{key}.{queue_type}", queue_type)
+            expected[f"{key}.{queue_type}"] = key if queue_type in policy.targets else None
+    listing = partial(api.request, "GET", f"queues/{api.vhost}")
+    assert wait_until(lambda: {each["name"]: each.get("policy") for each in listing()[1]} == expected)

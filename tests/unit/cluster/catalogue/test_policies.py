@@ -1,0 +1,137 @@
+"""Policies in the catalogue: patterns, precedence, snapshots and namespaces."""
+
+from __future__ import annotations
+
+import re
+from itertools import product
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cluster.model.commands import ChangeTopic, CreateTopic, ResizeTopic
+from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, PutPolicy
+from cluster.model.topic_settings import settings_from, settings_to_mapping
+from cluster.policies.patterns import PatternSet, check_pattern
+from cluster.policies.policy import KEYS, AppliedPolicies
+from cluster.policies.settings import overlay
+from cluster.policies.table import HOST_POLICIES_MAX
+from plait.wire.errors import LimitReached, SettingInvalid, Unavailable
+from plait.wire.queue_arguments import parse_declaration
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
+
+PATTERNS = [
+    *("", ".*", "^a", "b$", r"^a\.b$", "a|^b", "(?i)^A", "[(?!]"),
+    *(r"^(?!a\.).*", "^(?!a|b)", "^(?!.*b$).+", "^(?=a)(?!ab).*b", r"^a\.(?!b)", "^(?!a)b|a$", "(?i)^(?!A)"),
+    *(
+        "^((?!ab).)*$",
+        "^(?:(?!a).)+$",
+        r".*(?<!\.b)$",
+        "^(?!b).*(?<=a)$",
+        "^(?![)|a])",
+        "^(?!a)(?=a)",
+        "^(?!a)(?:a)",
+    ),
+]
+
+
+def put(name, pattern, definition, host="/", priority=0, operator=False):
+    return PutPolicy(host, name, pattern, "all", priority, definition, operator, 5)
+
+
+def test_patterns_find_what_a_backtracking_engine_finds():
+    patterns = PatternSet(PATTERNS)
+    for name in ("".join(each) for length in range(5) for each in product("ab.!", repeat=length)):
+        found = {PATTERNS[at] for at in patterns.matching(name)}
+        assert found == {each for each in PATTERNS if re.search(each, name)}, name
+
+
+def test_patterns_that_do_not_fit_in_one_automaton_still_match():
+    patterns = PatternSet([f"^{number}:[a-z]{{1,900}}[0-9]{{0,900}}" for number in range(300)])
+    assert patterns.matching("17:q") == {17}
+
+
+@pytest.mark.parametrize(
+    "pattern", ["(", "*", r"(a)\1", "a(?!b)", "^a*(?!b)", "^(?!a", "^(?!a)*", r"\pL{900}", "a" * 1_001, "\ud800"]
+)
+def test_an_unsupported_pattern_is_refused(pattern):
+    with pytest.raises(SettingInvalid):
+        check_pattern(pattern)
+
+
+def test_a_logged_pattern_that_does_not_compile_matches_nothing():
+    assert PatternSet(["(", "a"]).matching("(a") == {1}
+
+
+def test_policies_need_every_node_to_support_them():
+    CatalogueHarness().refused(put("p", "", {"expires": 1}), Unavailable)
+
+
+def test_a_snapshot_keeps_the_declared_settings_and_restores_those_in_effect():
+    harness = modern()
+    harness.value(CreateTopic("queue", "q", {"max_backlog_records": 9}, 5))
+    assert [harness.changes(put("p", "q", {"max-length": 3, "expires": 7})) for _ in range(2)] == [True, False]
+    harness.value(ResizeTopic("q", 2, 0, 5))
+    harness.value(ChangeTopic("q", {"expires_ms": 7}, 5))
+    before, harness.catalogue = harness.catalogue, harness.restored()
+    assert list(harness.catalogue.topics()) == list(before.topics())
+    assert harness.catalogue.partition_of(before.topic("q").groups[1])[0].settings.max_backlog_records == 3
+    harness.value(DeletePolicy("/", "p", False, 5))
+    settings = harness.catalogue.topic("q").settings
+    assert (settings.max_backlog_records, settings.expires_ms, settings.partitions) == (9, 7, 2)
+
+
+def test_a_tie_goes_to_the_first_name_and_internal_topics_are_exempt():
+    harness = modern()
+    for name in "bac":
+        harness.value(put(name, "", {"max-age": "1s"}))
+    assert harness.value(CreateTopic("topic", "t", {}, 5)).overlay.sources == {"retention_ms": "policy a"}
+    assert [each.overlay for each in harness.catalogue.topics() if each.internal] == [None]
+
+
+def test_a_policy_stays_in_its_namespace():
+    harness = modern()
+
+    def limits():
+        return [each.settings.max_backlog_records for each in harness.catalogue.topics("queue")]
+
+    for name in ("shop.q", "/shop.q", "q"):
+        harness.value(CreateTopic("queue", name, {}, 5))
+    harness.value(put("p", "^shop", {"max-length": 1}))
+    assert limits() == [1, None, None]
+    harness.value(CreateVirtualHost("shop", "shop", 5))
+    assert limits() == [None, 1, None]
+    harness.value(put("p", "^q$", {"max-length": 2}, "shop"))
+    assert limits() == [2, 1, None]
+
+
+def test_a_namespace_has_a_limit_of_policies():
+    harness = modern()
+    for number in range(HOST_POLICIES_MAX):
+        harness.value(put(str(number), "q", {"expires": 1}))
+    harness.refused(put("more", "q", {"expires": 1}), LimitReached)
+    assert harness.changes(put("0", "q", {"expires": 2}))
+
+
+def _amqp(arguments):
+    return parse_declaration("", "/", arguments, durable=True, auto_delete=False).settings()
+
+
+_VALUES = (-1, 0, 1, 2, 16, 2**63 - 1, "", "x", "99999999999Y", "lazy", "random", "at-least-once", "drop-head")
+_DEFINITIONS = st.fixed_dictionaries(
+    {}, optional={name: st.sampled_from(list(filter(key.values.has, _VALUES))) for name, key in KEYS.items()}
+)
+_DECLARATIONS = [
+    ("topic", {}),
+    ("queue", {}),
+    ("queue", {"dead_letter": "d", "overflow": "dead-letter", "max_deliveries": 3}),
+    ("queue", {"overflow": "block", "attributes": {"amqp.durable": 1, "amqp.x-max-length": "junk"}}),
+    ("queue", _amqp({"x-max-length": 0})),
+    ("queue", _amqp({"x-queue-type": "quorum", "x-dead-letter-exchange": "x"})),
+]
+
+
+@given(_DEFINITIONS, st.sampled_from(_DECLARATIONS))
+def test_every_valid_definition_gives_valid_settings(definition, declaration):
+    effective = overlay(settings_from(*declaration), AppliedPolicies("p", None, definition)).effective
+    assert settings_from(declaration[0], settings_to_mapping(effective)) == effective
