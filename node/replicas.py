@@ -52,8 +52,6 @@ from replication.runtime.promise import Promise
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
-SETTINGS_SLICE = 128
-"""Number of topics that get the settings of changed policies before yielding to the event loop."""
 LEADER_WAIT_MS = 5_000
 """How long topic creation waits for the partitions to elect leaders."""
 PENDING_CHANGES_MAX = 10_000
@@ -158,11 +156,10 @@ class Replicas:
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
                     self._subscriptions_changed(local.partitions)
-            case PutPolicy() | DeletePolicy() | CreateVirtualHost() | DeleteVirtualHost():
-                for number, topic_id in enumerate(list(self._topics), 1):
-                    self.apply_settings(topic_id)
-                    if number % SETTINGS_SLICE == 0:
-                        await trio.lowlevel.checkpoint()
+            case PutPolicy() | DeletePolicy():
+                await self._policies_changed()
+            case CreateVirtualHost() | DeleteVirtualHost() if self._catalogue.definitions.policies:
+                await self._policies_changed()
             case RegisterNode() | AddNode() | SetLiveness():
                 self.on_assignment(METADATA_GROUP)
                 await self._nodes_changed()
@@ -438,6 +435,12 @@ class Replicas:
         changed.set()
 
     # Notifying partitions
+
+    async def _policies_changed(self) -> None:
+        for number, topic_id in enumerate(list(self._topics), 1):
+            self.apply_settings(topic_id)
+            if number % OPEN_SLICE == 0:
+                await trio.lowlevel.checkpoint()
 
     async def _nodes_changed(self) -> None:
         for number, partition in enumerate(self.all_partitions()):

@@ -67,8 +67,8 @@ def _encode(result: Result) -> list[Any]:
     match result.value:
         case Node() as node:
             return [result.version, "node", *node.to_row()]
-        case Topic(topic_id, kind, name, settings, groups, created_ms):
-            values = settings_to_store(settings)
+        case Topic(topic_id, kind, name, _, groups, created_ms) as topic:
+            values = settings_to_store(topic.declared)
             return [result.version, "topic", topic_id, kind, name, values, list(groups), created_ms]
         case ProducerBlock(first, last):
             return [result.version, "producers", first, last]

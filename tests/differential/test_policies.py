@@ -107,21 +107,17 @@ def test_the_same_definitions_are_valid(api, operator):
 
 def test_a_streams_policy_wins_over_a_lower_argument(host):
     host.set_policy("p", "^kept$", {"max-length-bytes": 1_000_000})
-    host.channel.basic_qos(prefetch_count=100)
 
     def first_message(name):
-        method, _, body = next(host.channel.consume(name, arguments={"x-stream-offset": "first"}))
-        host.channel.basic_ack(method.delivery_tag)
-        host.channel.close()
-        host.channel = host.connection.channel()
-        host.channel.basic_qos(prefetch_count=100)
-        return body
+        with host.connection.channel() as channel:
+            channel.basic_qos(prefetch_count=1)
+            return next(channel.consume(name, arguments={"x-stream-offset": "first"}, inactivity_timeout=1))[2]
 
     for name in ("kept", "trimmed"):
-        host.declare(name, "stream", {"x-max-length-bytes": 500, "x-stream-max-segment-size-bytes": 100})
-        host.fill(name, 50)
-    wait_until(lambda: first_message("trimmed") != b"0")
-    assert first_message("kept") == b"0"
+        host.declare(name, "stream", {"x-max-length-bytes": 5_000, "x-stream-max-segment-size-bytes": 1_000})
+        host.fill(name, 200)
+    wait_until(lambda: first_message("trimmed") not in (None, b"0"))
+    assert wait_until(lambda: first_message("kept")) == b"0"
 
 
 def test_each_key_matches_the_same_queue_types(api, host):

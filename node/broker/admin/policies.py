@@ -11,6 +11,7 @@ from cluster.model.definition_commands import DeletePolicy, PutPolicy
 from cluster.policies.policy import Policy
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.monitoring.totals import in_slices
 from node.rpc.partition import SettingsBarrierRpc
 from plait.wire.errors import NotFound, PlaitError
 
@@ -57,12 +58,10 @@ class PolicyAdmin(BrokerService):
         await self._metadata.submit_nowait(command).wait()
         await self._visibility.wait()
         barrier = SettingsBarrierRpc(self._catalogue.version)
-        groups = [
-            group
-            for topic in self._catalogue.topics()
-            if (old := before.get(topic.topic_id, topic.settings)) is not topic.settings and old != topic.settings
-            for group in topic.groups
-        ]
+        groups: list[int] = []
+        async for topic in in_slices(self._clock, list(self._catalogue.topics())):
+            if (old := before.get(topic.topic_id, topic.settings)) is not topic.settings and old != topic.settings:
+                groups += topic.groups
         with trio.move_on_after(CONFIRM_WAIT_MS / 1_000):
             for start in range(0, len(groups), CONFIRMATIONS_IN_FLIGHT):
                 window = groups[start : start + CONFIRMATIONS_IN_FLIGHT]
