@@ -29,6 +29,7 @@ from cluster.model.commands import (
     ResizeTopic,
     SetLiveness,
 )
+from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, DeleteVirtualHost, PutPolicy
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import ends_with_node, keeps_unmoved
@@ -155,6 +156,10 @@ class Replicas:
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
                     self._subscriptions_changed(local.partitions)
+            case PutPolicy() | DeletePolicy():
+                await self._policies_changed()
+            case CreateVirtualHost() | DeleteVirtualHost() if self._catalogue.definitions.policies:
+                await self._policies_changed()
             case RegisterNode() | AddNode() | SetLiveness():
                 self.on_assignment(METADATA_GROUP)
                 await self._nodes_changed()
@@ -430,6 +435,12 @@ class Replicas:
         changed.set()
 
     # Notifying partitions
+
+    async def _policies_changed(self) -> None:
+        for number, topic_id in enumerate(list(self._topics), 1):
+            self.apply_settings(topic_id)
+            if number % OPEN_SLICE == 0:
+                await trio.lowlevel.checkpoint()
 
     async def _nodes_changed(self) -> None:
         for number, partition in enumerate(self.all_partitions()):

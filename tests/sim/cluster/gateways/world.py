@@ -22,6 +22,7 @@ from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.passwords import Passwords
+from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.strings import Strings
@@ -38,6 +39,7 @@ WORKLOADS = {
     "redis groups": RedisGroups,
     "merged publishes": MergedPublishes,
     "passwords": Passwords,
+    "policies": Policies,
 }
 
 
