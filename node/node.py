@@ -545,6 +545,7 @@ class Node:
             replicas,
             self.store,
             self.limits_reached,
+            self.pressure,
         )
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)

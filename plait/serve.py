@@ -161,7 +161,7 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
     from node.monitoring.health import STOPPING, Health
     from node.monitoring.metrics import put_login_failures
     from plait.config import logging
-    from plait.serve_console import http_hosts, http_routes
+    from plait.serve_console import http_hosts, http_routes, rabbitmq_api
     from plait.serve_tls import BrokerTls
     from plait.wire.errors import AlreadyExists
     from replication.runtime.real import real_environment
@@ -243,11 +243,17 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
                 redis = RedisGateway(tls.for_clients("redis"), node.broker, *plan.addresses.redis, limits)
                 gateways.append(redis)
                 metrics.sources.append(redis.put_metrics)
-            listening = {each.protocol: await _listen(each, plan) for each in gateways}
+            listening = {each.protocol: await _listen(each) for each in gateways}
+            if plan.addresses.rabbitmq_api is not None:
+                api = rabbitmq_api(
+                    tls, settings, plan.addresses.rabbitmq_api, node.broker, health, limits, gateways
+                )
+                listening[api.protocol] = await _listen_if_free(api, required=bool(settings.rabbitmq_api))
+                gateways += [api] if listening[api.protocol] else []
             node.broker.topology.listeners_opened()
             for each in gateways:
                 each.siblings, each.on_limit = gateways, node.limits_reached.refused
-                node.broker.overview.listeners.append(each.list_connections)
+                node.broker.overview.gateways[each.protocol] = each
                 nursery.start_soon(each.run, name=f"{each.protocol} gateway")
             metrics.node = node
             metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
@@ -296,13 +302,29 @@ def _join_host(
     link.send(Started(ready))
 
 
-async def _listen(gateway: Listener, plan: StartupPlan) -> str:
+async def _listen(gateway: Listener) -> str:
     """Bind a gateway and return its address. Raises OSError."""
     try:
         return join_address(*await gateway.start())
     except OSError as error:
-        endpoint = join_address(*plan.addresses.clients[gateway.protocol])
+        endpoint = join_address(*gateway.address)
         raise OSError(error.errno, error.strerror, gateway.protocol, None, endpoint) from error
+
+
+async def _listen_if_free(gateway: Listener, required: bool) -> str:
+    """Like `_listen`, but return "" for a default address that is in use, such as by the broker being replaced."""
+    import structlog
+
+    try:
+        return await _listen(gateway)
+    except OSError as error:
+        if required:
+            raise
+        setting = "--" + gateway.protocol.replace("_", "-")
+        structlog.get_logger("plait.serve").warning(
+            "not listening", address=error.filename2, why=error.strerror, setting=setting
+        )
+        return ""
 
 
 async def _open_http(environment: Environment, settings: Settings, plan: StartupPlan, routes: HttpRoutes) -> str:

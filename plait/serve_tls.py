@@ -42,6 +42,10 @@ class BrokerTls:
         network = self._environment.network
         return self._with(TlsNetwork(network, "peer", accept, dial, allow_plaintext=mode != "require"))
 
+    def client_expiry_s(self) -> float | None:
+        """Return the Unix time at which the certificate of the client ports expires, or None without TLS."""
+        return None if self._client is None else self._client.contexts.expires_s
+
     def put_metrics(self, page: Page) -> None:
         for certificate in self._certificates:
             page.put(metrics.TLS_EXPIRY, certificate.contexts.expires_s, certificate.name)

@@ -27,6 +27,8 @@ ADMIN = "admin"
 """The user that --admin-password-file creates."""
 ADMINISTRATOR = "administrator"
 """The tag of users who may do everything."""
+MONITORING = "monitoring"
+"""The tag of users who see names and figures in RabbitMQ's management API without a right on each name."""
 IMPERSONATOR = "impersonator"
 """The tag of users who may publish AMQP messages with any `user_id`."""
 

@@ -24,7 +24,7 @@ def join_rules(rules: Sequence[str]) -> str:
     for rule in rules:
         if not rule or not rule.isprintable():
             raise BadRequest(f"a pattern must be printable text, such as 'orders.*', got {rule!r:.100}")
-        check_pattern(_regex(rule))
+        check_pattern(regex_of(rule))
     return "\n".join(dict.fromkeys(rules))
 
 
@@ -33,11 +33,11 @@ def compile_rules(pattern: str) -> list[re.Pattern[str]]:
     compiled = []
     for rule in split_rules(pattern):
         try:
-            compiled.append(re.compile(check_pattern(_regex(rule))))
+            compiled.append(re.compile(check_pattern(regex_of(rule))))
         except BadRequest:
             continue
     return compiled
 
 
-def _regex(rule: str) -> str:
+def regex_of(rule: str) -> str:
     return rule.removeprefix(REGEX_PREFIX) if rule.startswith(REGEX_PREFIX) else fnmatch.translate(rule)

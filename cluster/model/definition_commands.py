@@ -149,7 +149,7 @@ class ChangeClusterSettings(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(CATALOGUE, 320, since=7)
+@command(CATALOGUE, 330, since=7)
 class PutPolicy(Struct, frozen=True):
     """Create or replace a policy or operator policy (see cluster/policies/policy.py)."""
 
@@ -163,7 +163,7 @@ class PutPolicy(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(CATALOGUE, 321, since=7)
+@command(CATALOGUE, 331, since=7)
 class DeletePolicy(Struct, frozen=True):
     host: str
     name: str

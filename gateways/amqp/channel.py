@@ -17,6 +17,7 @@ from gateways.amqp import frames, methods
 from gateways.amqp.codec import Method, encode_method, name_of
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.parser import Command, Publish
+from gateways.amqp.scope import Scope
 from gateways.amqp.session import Session
 from replication.runtime.promise import Promise, all_of
 
@@ -56,7 +57,7 @@ class _Drain(Method, frozen=True):
     reached: Promise[None]
 
 
-class Channel:
+class Channel(Scope):
     """Implements `SessionChannel`."""
 
     __slots__ = (
@@ -64,7 +65,6 @@ class Channel:
         "_handlers",
         "_running",
         "_states",
-        "broker",
         "closed",
         "last_queue",
         "number",
@@ -74,8 +74,8 @@ class Channel:
     )
 
     def __init__(self, handlers: Handlers, session: Session, number: int) -> None:
+        super().__init__(session.broker, session.client, session.virtual_host)
         self.session = session
-        self.broker = session.broker
         self.number = number
         self.closed = False
         self.released: Promise[None] = Promise()
@@ -98,18 +98,14 @@ class Channel:
             state = self._states[kind] = kind(self)
         return cast(S, state)
 
+    def existing_state(self, kind: type[S]) -> S | None:
+        return cast("S | None", self._states.get(kind))
+
     def queue_name(self, name: str) -> str:
         """Resolve a queue name in a method, where an empty one means the last queue declared."""
         if not (name or self.last_queue):
             raise AmqpError(Code.NOT_FOUND, "no previously declared queue")
         return name.replace("\r", "").replace("\n", "") or self.last_queue
-
-    def not_found(self, kind: str, name: str) -> AmqpError:
-        """Build the error for a missing "queue" or "exchange"."""
-        return AmqpError(Code.NOT_FOUND, f"no {self.describe(kind, name)}")
-
-    def describe(self, kind: str, name: str) -> str:
-        return f"{kind} '{name}' in vhost '{self.session.virtual_host}'"
 
     def send(self, method: Method) -> None:
         self.write([frames.frame(frames.METHOD, self.number, encode_method(method))])

@@ -42,6 +42,10 @@ class PublishTracker(ChannelState):
         if len(self._pending) == 1:
             promise.then(self._on_oldest_done)
 
+    @property
+    def unconfirmed(self) -> int:
+        return len(self._pending) if self.confirming else 0
+
     def in_flight(self) -> Promise[None] | None:
         if self._pending and self._idle is None:
             self._idle = Promise()

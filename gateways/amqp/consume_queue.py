@@ -14,6 +14,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
 from gateways.amqp.properties import with_headers
 from gateways.amqp.queues import locked
+from gateways.amqp.scope import Scope
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
@@ -47,7 +48,7 @@ class QueueConsumer(Consumer):
         attaching.then(self._on_attached)
         await all_of([attaching]).wait()
         if error := attaching.error or self._error:
-            raise _explain(self.channel, self.queue, error)
+            raise explain_consume(self.channel, self.queue, error)
         if not self._has_own_timeout:
             self.timeout_ms = _timeout_ms(attaching.result().attributes, self.timeout_ms)
 
@@ -118,7 +119,9 @@ class QueueConsumer(Consumer):
         messages: list[tuple[bytes, bytes, bytes, int]] = []
         for record in records:
             envelope, body = envelope_of(record, queue), record.value or b""
-            properties = envelope.properties if deliveries == 1 else _counted(envelope.properties, deliveries)
+            properties = (
+                envelope.properties if deliveries == 1 else with_delivery_count(envelope.properties, deliveries)
+            )
             messages.append((envelope.route, properties, body, record.offset))
             size_bytes += len(body) + len(properties)
             if len(messages) == room or size_bytes >= WRITE_BYTES:
@@ -163,10 +166,10 @@ class Gets(ChannelState):
         try:
             received = await receiving.wait()
         except PlaitError as error:
-            raise _explain(channel, queue, error) from None
+            raise explain_consume(channel, queue, error) from None
         finally:
             if channel.closed and receiving.value is not None:
-                _release(receiving.value)
+                receiving.value.release()
         if channel.closed:
             return
         if not received.runs:
@@ -194,18 +197,11 @@ class Gets(ChannelState):
         envelope, redelivered = envelope_of(record, queue), leased.deliveries > 1
         self.channel.send_content(
             methods.BasicGetOk(tag, redelivered, envelope.exchange, envelope.routing_key, received.ready),
-            _counted(envelope.properties, leased.deliveries) if redelivered else envelope.properties,
+            with_delivery_count(envelope.properties, leased.deliveries) if redelivered else envelope.properties,
             record.value or b"",
         )
         if no_ack:
             unacked.settle([unacked.by_tag.pop(tag)], "ack")
-
-
-def _release(received: ReceivedRecords) -> None:
-    """Requeue records that the client never got."""
-    for partition, runs in received.runs.items():
-        items = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
-        received.settle_until_applied(partition, "release", items)
 
 
 def _timeout_ms(attributes: Mapping[str, Any], default_ms: int) -> int:
@@ -214,21 +210,21 @@ def _timeout_ms(attributes: Mapping[str, Any], default_ms: int) -> int:
     return timeout_ms if isinstance(timeout_ms, int) and timeout_ms >= 0 else default_ms
 
 
-def _counted(properties: bytes, deliveries: int) -> bytes:
+def with_delivery_count(properties: bytes, deliveries: int) -> bytes:
     """Add the number of earlier deliveries to a message's headers."""
     return with_headers(properties, {"x-delivery-count": deliveries - 1})
 
 
-def _explain(channel: Channel, queue: str, error: Exception) -> Exception:
+def explain_consume(scope: Scope, queue: str, error: Exception) -> Exception:
     """Use RabbitMQ's reply code and text where it has the same error."""
-    name = channel.describe("queue", queue)
+    name = scope.describe("queue", queue)
     if isinstance(error, NotFound):
-        return channel.not_found("queue", queue)
+        return scope.not_found("queue", queue)
     if isinstance(error, WrongKind):
         return AmqpError(Code.NOT_IMPLEMENTED, f"basic.get not supported by stream queues {name}")
     reason = error.reason if isinstance(error, PlaitError) else None
     if reason == "exclusive_queue":
-        return locked(channel, queue)
+        return locked(scope, queue)
     if reason == "single_active_consumer":
         return AmqpError(Code.RESOURCE_LOCKED, f"{name} has a single active consumer; use basic.consume")
     if isinstance(error, InUse):

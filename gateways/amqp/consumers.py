@@ -33,6 +33,7 @@ class Consumer:
         self.queue = queue
         self.tag = method.consumer_tag or _new_tag(channel)
         self.no_ack = method.no_ack
+        self.method = method
         self.prefetch = consumers.prefetch
         """The limit that basic.qos set for this consumer, or 0."""
         self.default_prefetch = PREFETCH_DEFAULT

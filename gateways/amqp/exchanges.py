@@ -12,6 +12,7 @@ from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import plain_value
 from gateways.amqp.queues import locked
+from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NameInvalid, NotFound
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE
@@ -21,31 +22,30 @@ _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MA
 
 
 async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
-    name = _name(method.exchange)
+    name = exchange_name(method.exchange)
     if method.passive:
         try:
             await channel.broker.exchanges.describe(name).wait()
         except NotFound:
             raise channel.not_found("exchange", name) from None
     else:
-        await _create(channel, name, method)
+        flags = method.durable, method.auto_delete, method.internal
+        await create_exchange(channel, ExchangeInfo(name, method.type, *flags, plain_value(method.arguments)))
     if not method.no_wait:
         channel.send(methods.ExchangeDeclareOk())
 
 
-async def _create(channel: Channel, name: str, method: methods.ExchangeDeclare) -> None:
-    if method.type not in TYPES:
-        raise AmqpError(Code.PRECONDITION_FAILED, f"unknown exchange type '{method.type}'")
-    flags = method.durable, method.auto_delete, method.internal
+async def create_exchange(scope: Scope, exchange: ExchangeInfo) -> None:
+    name = exchange.name
+    if exchange.type not in TYPES:
+        raise AmqpError(Code.PRECONDITION_FAILED, f"unknown exchange type '{exchange.type}'")
     try:
-        await channel.broker.exchanges.declare(
-            ExchangeInfo(name, method.type, *flags, plain_value(method.arguments))
-        ).wait()
+        await scope.broker.exchanges.declare(exchange).wait()
     except AlreadyExists as error:
         field, received, current = error.field, error.received, error.current
         raise AmqpError(
             Code.PRECONDITION_FAILED,
-            f"inequivalent arg '{_ARGUMENT_OF.get(field, field)}' for {channel.describe('exchange', name)}: "
+            f"inequivalent arg '{_ARGUMENT_OF.get(field, field)}' for {scope.describe('exchange', name)}: "
             f"received {_quoted(received)} but current is {_quoted(current)}",
         ) from None
     except NameInvalid:
@@ -57,20 +57,23 @@ async def _create(channel: Channel, name: str, method: methods.ExchangeDeclare) 
 
 
 async def _delete(channel: Channel, method: methods.ExchangeDelete) -> None:
-    name = _name(method.exchange)
-    label = channel.describe("exchange", name)
-    if name.startswith(RESERVED_PREFIX):
-        raise AmqpError(Code.ACCESS_REFUSED, f"deletion of system {label} not allowed")
-    try:
-        await channel.broker.exchanges.delete(name, method.if_unused).wait()
-    except InUse:
-        raise AmqpError(Code.PRECONDITION_FAILED, f"{label} in use") from None
+    await delete_exchange(channel, exchange_name(method.exchange), method.if_unused)
     if not method.no_wait:
         channel.send(methods.ExchangeDeleteOk())
 
 
+async def delete_exchange(scope: Scope, name: str, if_unused: bool) -> None:
+    label = scope.describe("exchange", name)
+    if name.startswith(RESERVED_PREFIX):
+        raise AmqpError(Code.ACCESS_REFUSED, f"deletion of system {label} not allowed")
+    try:
+        await scope.broker.exchanges.delete(name, if_unused).wait()
+    except InUse:
+        raise AmqpError(Code.PRECONDITION_FAILED, f"{label} in use") from None
+
+
 async def _bind_exchange(channel: Channel, method: methods.ExchangeBind) -> None:
-    await _bind(channel, _exchange_binding(method))
+    await bind(channel, _exchange_binding(method))
     if not method.no_wait:
         channel.send(methods.ExchangeBindOk())
 
@@ -82,33 +85,36 @@ async def _unbind_exchange(channel: Channel, method: methods.ExchangeUnbind) -> 
 
 
 async def _bind_queue(channel: Channel, method: methods.QueueBind) -> None:
-    await _bind(channel, _queue_binding(channel, method))
+    await bind(channel, _queue_binding(channel, method))
     if not method.no_wait:
         channel.send(methods.QueueBindOk())
 
 
 async def _unbind_queue(channel: Channel, method: methods.QueueUnbind) -> None:
-    binding = _queue_binding(channel, method)
-    with _binding_errors(channel, binding):
-        await channel.broker.exchanges.unbind(binding, channel.session.client).wait()
+    await unbind(channel, _queue_binding(channel, method))
     channel.send(methods.QueueUnbindOk())
 
 
-async def _bind(channel: Channel, binding: BindingInfo) -> None:
-    with _binding_errors(channel, binding):
-        await channel.broker.exchanges.bind(binding, channel.session.client).wait()
+async def unbind(scope: Scope, binding: BindingInfo) -> None:
+    with _binding_errors(scope, binding):
+        await scope.broker.exchanges.unbind(binding, scope.client).wait()
+
+
+async def bind(scope: Scope, binding: BindingInfo) -> None:
+    with _binding_errors(scope, binding):
+        await scope.broker.exchanges.bind(binding, scope.client).wait()
 
 
 @contextmanager
-def _binding_errors(channel: Channel, binding: BindingInfo) -> Iterator[None]:
+def _binding_errors(scope: Scope, binding: BindingInfo) -> Iterator[None]:
     try:
         yield
     except InUse:
-        raise locked(channel, binding.destination) from None
+        raise locked(scope, binding.destination) from None
     except NotFound as error:
         if error.exchange is not None:
-            raise channel.not_found("exchange", error.exchange) from None
-        raise channel.not_found("queue", binding.destination) from None
+            raise scope.not_found("exchange", error.exchange) from None
+        raise scope.not_found("queue", binding.destination) from None
     except BadRequest as error:
         if error.argument != MATCH:
             raise
@@ -117,7 +123,7 @@ def _binding_errors(channel: Channel, binding: BindingInfo) -> Iterator[None]:
 
 
 def _exchange_binding(method: methods.ExchangeBind | methods.ExchangeUnbind) -> BindingInfo:
-    source, destination = _name(method.source), _name(method.destination)
+    source, destination = exchange_name(method.source), exchange_name(method.destination)
     return BindingInfo(source, destination, "exchange", method.routing_key, plain_value(method.arguments))
 
 
@@ -125,10 +131,10 @@ def _queue_binding(channel: Channel, method: methods.QueueBind | methods.QueueUn
     """Without a queue name and a routing key, both are the name of the last queue declared."""
     queue = channel.queue_name(method.queue)
     routing_key = method.routing_key if method.queue or method.routing_key else queue
-    return BindingInfo(_name(method.exchange), queue, "queue", routing_key, plain_value(method.arguments))
+    return BindingInfo(exchange_name(method.exchange), queue, "queue", routing_key, plain_value(method.arguments))
 
 
-def _name(exchange: str) -> str:
+def exchange_name(exchange: str) -> str:
     name = exchange.replace("\r", "").replace("\n", "")
     if not name:
         raise AmqpError(Code.ACCESS_REFUSED, "operation not permitted on the default exchange")

@@ -11,7 +11,7 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S
 from gateways.amqp.parser import Command
 from gateways.amqp.session import Session
-from gateways.amqp.tables import MALFORMED, decode_table
+from gateways.amqp.tables import MALFORMED, decode_table, encode_table
 from node.broker import BrokerSession
 from plait.version import __version__
 from plait.wire.errors import AuthenticationFailed, NameInvalid, PermissionDenied
@@ -57,6 +57,7 @@ def _advance(expected: type[Method], session: Session, channel: int, command: Co
 
 
 async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
+    session.mechanism, session.client_properties = method.mechanism, encode_table(method.client_properties)
     session.product = method.client_properties.get("product")
     name = method.client_properties.get("connection_name") or session.product
     session.client_name = name if isinstance(name, str) else ""

@@ -27,6 +27,7 @@ _WIDTHS: Final = {
     "app_id": _SHORT,
     "cluster_id": _SHORT,
 }
+PROPERTY_NAMES: Final = tuple(_WIDTHS)
 _FIELDS: Final = [(name, 0x8000 >> index, width) for index, (name, width) in enumerate(_WIDTHS.items())]
 
 

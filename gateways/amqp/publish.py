@@ -13,7 +13,7 @@ from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
 from gateways.amqp.tx import Transaction
-from node.broker import FlowControl
+from node.broker import Broker, FlowControl
 from replication.runtime.promise import Promise
 
 
@@ -28,7 +28,7 @@ def _publish(channel: Channel, publish: Publish) -> None:
     if message.reply_to == REPLY_QUEUE_BYTES:
         message = read_incoming(with_reply_address(channel, publish.properties))
     if message.user_id is not None:
-        _check_user(message.user_id, channel)
+        check_user(message.user_id, channel.session.user, channel.session.node)
     store = partial(_store, channel, publish, message)
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
@@ -53,9 +53,8 @@ def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowCont
     )
 
 
-def _check_user(user_id: bytes, channel: Channel) -> None:
-    user = channel.session.user
-    if user_id != user.encode() and not channel.session.node.access.has_tag(user, IMPERSONATOR):
+def check_user(user_id: bytes, user: str, node: Broker) -> None:
+    if user_id != user.encode() and not node.access.has_tag(user, IMPERSONATOR):
         reason = (
             f"user_id property set to '{user_id.decode(errors='replace')}' but authenticated user was '{user}'"
         )

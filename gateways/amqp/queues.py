@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from cluster.model.features import LEVEL_7
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.reply_to import is_reply_queue, random_token, reply_consumer_exists
+from gateways.amqp.scope import Scope
 from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, SettingInvalid, Unavailable
@@ -25,18 +29,18 @@ class _ExclusiveOwner(SessionState):
         return self.session.broker.declared.release(self.session.client)
 
 
-async def find_queue(channel: Channel, name: str, *, touch: bool = False) -> QueueStatus | None:
+async def find_queue(scope: Scope, name: str, *, touch: bool = False) -> QueueStatus | None:
     """Look up a queue with its current counts. Raises 405 if it is another connection's exclusive queue."""
     try:
-        return await channel.broker.declared.status(name, channel.session.client, touch).wait()
+        return await scope.broker.declared.status(name, scope.client, touch).wait()
     except InUse:
-        raise locked(channel, name) from None
+        raise locked(scope, name) from None
 
 
-def locked(channel: Channel, name: str) -> AmqpError:
+def locked(scope: Scope, name: str) -> AmqpError:
     return AmqpError(
         Code.RESOURCE_LOCKED,
-        f"cannot obtain exclusive access to locked {channel.describe('queue', name)}. It could be originally "
+        f"cannot obtain exclusive access to locked {scope.describe('queue', name)}. It could be originally "
         "declared on another connection or the exclusive property value does not match that of the original "
         "declaration.",
     )
@@ -55,76 +59,92 @@ async def _declare(channel: Channel, method: methods.QueueDeclare) -> None:
         counts = found.ready, found.consumers
     else:
         name = channel.queue_name(method.queue) if method.queue else f"amq.gen-{random_token(channel)}"
-        counts = await _find_or_create(channel, name, method)
+        owner = partial(_register_owner, channel) if method.exclusive else None
+        found = await find_or_create(channel, name, method, owner)
+        counts = (0, 0) if found is None else (found.ready, found.consumers)
     channel.last_queue = name
     if not method.no_wait:
         channel.send(methods.QueueDeclareOk(name, min(counts[0], COUNT_MAX), counts[1]))
 
 
-async def _find_or_create(channel: Channel, name: str, method: methods.QueueDeclare) -> tuple[int, int]:
-    """Return the queue's ready messages and consumers."""
+def _register_owner(channel: Channel) -> str:
+    channel.session.state(_ExclusiveOwner)
+    return channel.broker.declared.register_owner(channel.client)
+
+
+async def find_or_create(
+    scope: Scope, name: str, method: methods.QueueDeclare, owner: Callable[[], str] | None = None
+) -> QueueStatus | None:
+    """Return the existing queue, or None after creating it. `owner` returns the owner of an exclusive queue."""
     declaration = parse_declaration(
         name,
-        channel.session.virtual_host,
+        scope.virtual_host,
         method.arguments,
         durable=method.durable,
         auto_delete=method.auto_delete,
         exclusive=method.exclusive,
     )
     for _ in range(DECLARE_ATTEMPTS):
-        found = await find_queue(channel, name, touch=True) if method.queue else None
+        found = await find_queue(scope, name, touch=True) if method.queue else None
         if found is not None:
             if method.exclusive != bool(found.settings.get("exclusive")):
-                raise locked(channel, name)
+                raise locked(scope, name)
             declaration.check_equivalent(found.kind, found.declared)
-            return found.ready, found.consumers
+            return found
         if method.queue.startswith("amq."):
             raise AmqpError(Code.ACCESS_REFUSED, f"queue name '{name}' contains reserved prefix 'amq.*'")
-        if await _create(channel, name, declaration, method.exclusive):
-            return 0, 0
-    raise Unavailable(f"other clients keep creating and deleting {channel.describe('queue', name)}; try again")
+        if await _create(scope, name, declaration, owner):
+            return None
+    raise Unavailable(f"other clients keep creating and deleting {scope.describe('queue', name)}; try again")
 
 
-async def _create(channel: Channel, name: str, declaration: Declaration, exclusive: bool) -> bool:
+async def _create(scope: Scope, name: str, declaration: Declaration, owner: Callable[[], str] | None) -> bool:
     """Return False if another client has just created the queue differently, or deleted it."""
     settings = declaration.settings()
-    if rejects_to_dead_letters(settings["attributes"]) and channel.broker.topology.features < LEVEL_7:
+    if rejects_to_dead_letters(settings["attributes"]) and scope.broker.topology.features < LEVEL_7:
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
-    if exclusive:
-        channel.session.state(_ExclusiveOwner)
-        settings |= {"exclusive": channel.broker.declared.register_owner(channel.session.client), "replicas": 1}
+    if owner is not None:
+        settings |= {"exclusive": owner(), "replicas": 1}
     try:
-        await channel.broker.admin.create(declaration.kind, name, settings).wait()
+        await scope.broker.admin.create(declaration.kind, name, settings).wait()
     except (AlreadyExists, NotFound):
         return False
     return True
 
 
 async def _delete(channel: Channel, method: methods.QueueDelete) -> None:
-    name = channel.queue_name(method.queue)
-    found = await find_queue(channel, name)
-    if found is not None:
-        if method.if_unused and found.consumers:
-            raise AmqpError(Code.PRECONDITION_FAILED, f"{channel.describe('queue', name)} in use")
-        has_messages = method.if_empty and found.ready
-        if has_messages or not await channel.broker.declared.delete(name, found.id, method.if_empty).wait():
-            raise AmqpError(Code.PRECONDITION_FAILED, f"{channel.describe('queue', name)} not empty")
+    found = await delete_queue(channel, channel.queue_name(method.queue), method.if_unused, method.if_empty)
     if not method.no_wait:
         channel.send(methods.QueueDeleteOk(min(found.ready, COUNT_MAX) if found else 0))
 
 
+async def delete_queue(scope: Scope, name: str, if_unused: bool, if_empty: bool) -> QueueStatus | None:
+    """Return the queue as it was, or None if there was none."""
+    found = await find_queue(scope, name)
+    if found is not None:
+        if if_unused and found.consumers:
+            raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} in use")
+        has_messages = if_empty and found.ready
+        if has_messages or not await scope.broker.declared.delete(name, found.id, if_empty).wait():
+            raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} not empty")
+    return found
+
+
 async def _purge(channel: Channel, method: methods.QueuePurge) -> None:
-    name = channel.queue_name(method.queue)
-    found = await find_queue(channel, name)
-    if found is None:
-        raise channel.not_found("queue", name)
-    if found.kind == "topic":
-        raise AmqpError(
-            Code.NOT_IMPLEMENTED, f"queue.purge not supported by stream queues {channel.describe('queue', name)}"
-        )
-    purged = await channel.broker.queues.purge(name, False, None, found.id).wait()
+    purged = await purge_queue(channel, channel.queue_name(method.queue))
     if not method.no_wait:
         channel.send(methods.QueuePurgeOk(min(purged, COUNT_MAX)))
+
+
+async def purge_queue(scope: Scope, name: str) -> int:
+    found = await find_queue(scope, name)
+    if found is None:
+        raise scope.not_found("queue", name)
+    if found.kind == "topic":
+        raise AmqpError(
+            Code.NOT_IMPLEMENTED, f"queue.purge not supported by stream queues {scope.describe('queue', name)}"
+        )
+    return await scope.broker.queues.purge(name, False, None, found.id).wait()
 
 
 HANDLERS: Handlers = {methods.QueueDeclare: _declare, methods.QueueDelete: _delete, methods.QueuePurge: _purge}

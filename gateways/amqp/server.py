@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Any
 
 import structlog
 
@@ -62,6 +63,11 @@ class AmqpGateway(Listener):
 
     def consumers_of(self, session: Session) -> list[ConsumerInfo]:
         return session.broker.lease_holders.describe()
+
+    def details_of(self, number: int) -> dict[str, Any]:
+        from gateways.amqp.details import describe_session  # only the management API asks
+
+        return describe_session(self._sessions[number], self.address)
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         failure = translate(error)

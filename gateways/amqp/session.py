@@ -91,6 +91,9 @@ class Session:
         """The name that the client logged in with, even if authentication is off."""
         self.virtual_host = ""
         self.client_name = ""
+        self.mechanism = ""
+        self.client_properties = b""
+        """The encoded table, which is smaller."""
         self.product: object = None
         """The client library's name for itself."""
         self.capabilities: frozenset[str] = frozenset()
@@ -214,6 +217,13 @@ class Session:
         if state is None:
             state = self._states[kind] = kind(self)
         return cast(S, state)
+
+    def channels(self) -> list[SessionChannel]:
+        return list(self._channels.values())
+
+    @property
+    def is_blocked(self) -> bool:
+        return bool(self._blocked)
 
     def send(self, method: Method, channel: int = 0) -> None:
         if not self.closing:

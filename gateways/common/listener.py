@@ -53,7 +53,8 @@ class Listener(ABC):
         self.on_limit: Callable[[LimitReached], None] = lambda error: None
         """Records that a connection was refused or closed at a limit."""
         self._network = env.network
-        self._address = (host, port)
+        self.address = (host, port)
+        """Has the chosen port after `start`."""
         self._listeners: list[trio.abc.Listener[Stream]] = []
         self._accepting = trio.CancelScope()
         self._connections: dict[int, Connection] = {}
@@ -71,8 +72,8 @@ class Listener(ABC):
 
     async def start(self) -> tuple[str, int]:
         """Listen, and return the (host, port) that clients can connect to. Raises OSError."""
-        self._listeners.extend(await self._network.listen(*self._address))
-        host, port = self._network.address_of(self._listeners[0])
+        self._listeners.extend(await self._network.listen(*self.address))
+        host, port = self.address = self._network.address_of(self._listeners[0])
         self._log.info("listening", host=host, port=port)
         return host, port
 
@@ -136,6 +137,16 @@ class Listener(ABC):
                     session.bytes_received,
                     self.consumers_of(session),
                 )
+
+    def details_of(self, number: int) -> dict[str, Any]:
+        """Describe a listed connection in the protocol's own terms, as plain values."""
+        return {}
+
+    def close_connection(self, number: int, connected_ms: int, reason: str) -> None:
+        """Close a listed connection gracefully. `connected_ms` tells it from one of an earlier process."""
+        connection = self._connections.get(number)
+        if connection is not None and connection.connected_ms == connected_ms:
+            connection.shut_down(Unavailable(reason))
 
     def check_heartbeats(self) -> None:
         for connection in self._connections.values():

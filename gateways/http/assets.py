@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 
 from gateways.common.http.messages import HttpResponse
-from gateways.http.responses import Refusal, response
+from gateways.common.http.responses import Refusal, response
 from replication.runtime.environment import Tasks
 
 CONTENT_TYPES = {

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-from gateways.common.http.messages import HttpRequest, HttpResponse
-from gateways.http.policy import ConsolePolicy, check_origin
-from gateways.http.responses import Refusal, json_response, method_not_allowed, response
+from gateways.common.http.messages import HttpRequest, HttpResponse, split_target
+from gateways.common.http.policy import ConsolePolicy, check_origin
+from gateways.common.http.responses import Refusal, json_response, method_not_allowed, response
 from node.monitoring.health import Health
 from plait.version import __version__
 from replication.runtime.environment import Environment
@@ -131,13 +131,3 @@ class HttpRoutes:
     def _health_response(self, check: str, reasons: list[str]) -> HttpResponse:
         body: dict[str, Any] = {check: not reasons, "reasons": reasons, **self._health.details()}
         return json_response(503 if reasons else 200, body)
-
-
-def split_target(target: bytes) -> tuple[str, str]:
-    """Return the undecoded path and query of a target in origin or absolute form (RFC 9112, 3.2)."""
-    text = target.decode("latin-1")
-    if not text.startswith("/") and "://" in text:
-        _, slash, rest = text.partition("://")[2].partition("/")
-        text = slash + rest or "/"
-    path, _, query = text.partition("#")[0].partition("?")
-    return path, query

@@ -8,12 +8,12 @@ from typing import Any, cast
 import trio
 
 from gateways.common.connection import Connection
-from gateways.common.http.messages import Headers, HttpRequest, HttpResponse
+from gateways.common.http.messages import Headers, HttpRequest, HttpResponse, split_target
+from gateways.common.http.responses import Refusal, dated, json_response
 from gateways.common.http.server import HttpListener
 from gateways.common.http.session import HttpSession
 from gateways.common.limits import ListenerLimits
-from gateways.http.responses import Refusal, dated, json_response
-from gateways.http.routes import READ_METHODS, HttpRoutes, split_target
+from gateways.http.routes import READ_METHODS, HttpRoutes
 from replication.runtime.environment import Environment, Stream, TlsRequired
 
 CONNECTIONS_MAX = 64

@@ -13,7 +13,7 @@ from node.broker.auth.permissions import Grant
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.consumer_groups import GroupAssignment
 from node.broker.consume.consumers import ConsumerOptions
-from node.broker.consume.receive_types import ReceivedRecords, ReceiveOptions
+from node.broker.consume.receive_types import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import is_queue_full
 from node.broker.facade import Broker
@@ -66,6 +66,7 @@ __all__ = [
     "NO_LIMIT",
     "NO_QUEUE",
     "PARTITIONS_MAX",
+    "RECEIVE_RECORDS_MAX",
     "REPLICAS_MAX",
     "TARGET_DELETED",
     "AppliedPolicies",

@@ -102,9 +102,10 @@ class Event(NamedTuple):
 class History:
     """The recent events of one subscription in one partition."""
 
-    __slots__ = ("_acked", "_began_ms", "_latest", "_others", "now_ms", "since_ms")
+    __slots__ = ("_acked", "_began_ms", "_latest", "_others", "acked_records", "now_ms", "since_ms")
 
     def __init__(self) -> None:
+        self.acked_records = 0
         self.since_ms = 0
         """The log time at which recording began."""
         self.now_ms = 0
@@ -117,6 +118,7 @@ class History:
 
     def ack(self, log_time_ms: int, first: int, last: int, state: RecordState) -> None:
         """Record an ack. This runs for every acked range, so it must stay cheap."""
+        self.acked_records += last - first + 1
         latest = self._latest
         if latest[3] is state and latest[2] == first - 1 and log_time_ms < latest[4]:
             latest[0], latest[2] = log_time_ms, last

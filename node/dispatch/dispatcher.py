@@ -123,6 +123,7 @@ class Dispatcher:
         """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
         """When to retry deliveries that are paused by a full window, or to isolate a suspected poison message."""
+        self.delivered_records = 0
         self.redelivered_records = 0
 
     def __bool__(self) -> bool:
@@ -297,6 +298,7 @@ class Dispatcher:
             self._pending = deque()
         for first, last, deliveries in runs:
             self._pending.append(_PendingDelivery(name, subscription, lease_id, first, last, deliveries))
+            self.delivered_records += last - first + 1
             if deliveries > 1:
                 self.redelivered_records += last - first + 1
         self._deliver_soon()

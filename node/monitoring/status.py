@@ -11,7 +11,9 @@ from typing import Any
 import cbor2
 import trio
 
+from cluster.admission.disk_pressure import at_least
 from cluster.admission.limit_log import LimitLog
+from cluster.admission.limits import NodePressure
 from cluster.catalogue.machine import Catalogue
 from cluster.model.nodes import Node
 from node.metadata.host import other_hosts
@@ -55,6 +57,7 @@ class StatusService:
         replicas: Replicas,
         store: Store,
         limits: LimitLog,
+        pressure: NodePressure,
     ) -> None:
         self._clock = environment.clock
         self._memory = environment.memory
@@ -66,6 +69,7 @@ class StatusService:
         self._replicas = replicas
         self._store = store
         self._limits = limits
+        self._pressure = pressure
         self._began_ns = environment.clock.monotonic_ns()
         self._lock = trio.Lock()
         self._cached: dict[str, Any] = {}
@@ -148,6 +152,8 @@ class StatusService:
             "leased_records": partitions.leased,
             "memory_bytes": self._memory().used_bytes,
             "disk_free_bytes": self._store.metrics(now_ns).free_bytes,
+            "alarms": ["disk"] * at_least(self._pressure.storage, "low")
+            + ["memory"] * (self._pressure.memory_percent >= 100),
         }
 
     def _lags(self, group: Group) -> list[dict[str, Any]]:

@@ -155,6 +155,13 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"shape": "HOST:PORT", "default": "off"},
         ),
     ] = ""
+    rabbitmq_api: Annotated[
+        str,
+        Meta(
+            description="Listen address for RabbitMQ's management HTTP API; port 0 picks a free port",
+            extra={"shape": "HOST:PORT", "default": "off"},
+        ),
+    ] = ""
     all_protocols: Annotated[
         bool,
         Meta(description="Serve every protocol on its usual port, on the --native host", extra={"shape": ""}),

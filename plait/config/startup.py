@@ -30,13 +30,15 @@ KAFKA_PORT = 9092
 AMQP_PORT = 5672
 SQS_PORT = 9324
 REDIS_PORT = 6379
+RABBITMQ_API_PORT = 15672
 GATEWAY_RECORD_BYTES = 17 << 20
 """The default record size limit with another protocol: RabbitMQ's 16 MiB for the body, and room for properties."""
 
 Address = tuple[str, int]
 HTTP = "http"
+RABBITMQ_API = "rabbitmq_api"
 OFFSET_SETTING = "shard_port_offset"
-LISTENERS = (HTTP, OFFSET_SETTING, "native", "amqp", "kafka", "kafka_internal", "sqs", "redis")
+LISTENERS = (HTTP, RABBITMQ_API, OFFSET_SETTING, "native", "amqp", "kafka", "kafka_internal", "sqs", "redis")
 """Values of `OSError.filename` that attribute a bind error to a listener."""
 
 
@@ -64,6 +66,13 @@ class Addresses:
     redis: Address | None = None
     peer_optional: bool = False
     """Whether the broker starts even if it cannot bind the peer address."""
+    rabbitmq_api: Address | None = None
+    """Like `http`, it is served by a host's first shard."""
+
+    @property
+    def guarded(self) -> dict[str, Address]:
+        """The listen addresses that give access to messages."""
+        return self.clients | ({RABBITMQ_API: self.rabbitmq_api} if self.rabbitmq_api else {})
 
     @property
     def clients(self) -> dict[str, Address]:
@@ -97,7 +106,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
     tls = client is not None
     # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
     authenticated = tls or bool(settings.admin_password_file)
-    listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.clients.items()]
+    listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.guarded.items()]
     listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
     if addresses.http is not None:
         listeners.append(http_listener(addresses.http, tls, settings.console))
@@ -117,7 +126,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
 def _check_distinct(addresses: Addresses) -> None:
     """Raise SettingsError if two client listeners, or one and the HTTP listener, have the same address."""
     owners: dict[Address, str] = {}
-    for name, address in {**addresses.clients, HTTP: addresses.http}.items():
+    for name, address in {**addresses.guarded, HTTP: addresses.http}.items():
         if address is not None and address[1] and (other := owners.setdefault(address, name)) != name:
             flags = " and ".join(f"--{each.replace('_', '-')}" for each in (other, name))
             raise SettingsError(f"{flags} both use {join_address(*address)}; give one of them another address")
@@ -129,7 +138,7 @@ def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool)
 
     if plan.client_certificate is not None:
         authenticated = has_users or (bool(settings.tls_client_ca) and settings.tls_client_auth != "optional")
-        clients = plan.addresses.clients.items()
+        clients = plan.addresses.guarded.items()
         listeners = [native_listener(address, True, authenticated, name) for name, address in clients]
         for warning in check_exposure(listeners, settings.insecure, resolve_host):
             structlog.get_logger("plait.serve").warning("not guarded", why=warning)
@@ -168,6 +177,9 @@ def find_addresses(settings: Settings) -> Addresses:
         _protocol_address("sqs", settings.sqs, (native[0], SQS_PORT) if settings.all_protocols else None),
         _protocol_address("redis", settings.redis, (native[0], REDIS_PORT) if settings.all_protocols else None),
         not initial and not join and not settings.peer,
+        _protocol_address(
+            RABBITMQ_API, settings.rabbitmq_api, (native[0], RABBITMQ_API_PORT) if settings.all_protocols else None
+        ),
     )
 
 

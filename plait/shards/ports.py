@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from plait.config.settings import SettingsError
-from plait.config.startup import OFFSET_SETTING, Address, Addresses
+from plait.config.startup import OFFSET_SETTING, RABBITMQ_API, Address, Addresses
 from plait.wire.addresses import PORT_MAX, join_address
 
 LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -31,9 +31,11 @@ class Ports:
         self.shared = {name: self._reserve(name, address) for name, address in configured.clients.items()}
         """The address of each client protocol."""
         self._peer = self._reserve_peer()
-        self._http = configured.http
+        self._http, self._api = configured.http, configured.rabbitmq_api
         with suppress(OSError):  # the first shard reports it, and may run without HTTP
             self._http = self._http and self._reserve("http", self._http)
+        with suppress(OSError):
+            self._api = self._api and self._reserve(RABBITMQ_API, self._api)
         self.addresses = {number: self._of_shard(number, count) for number in numbers}
 
     def _reserve_peer(self) -> Address:
@@ -59,11 +61,15 @@ class Ports:
         host = configured.peer[0]
         if number == 0:
             advertised = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
-            return replace(found, peer=self._peer, peer_advertised=advertised, http=self._http)
+            return replace(
+                found, peer=self._peer, peer_advertised=advertised, http=self._http, rabbitmq_api=self._api
+            )
         step = 2 * self._offset + number
         local = LOOPBACK.get(host, host)
         peer, advertised = self._own("peer", configured.peer, configured.peer_advertised or (local, 0), step)
-        found = replace(found, peer=peer, peer_advertised=advertised, peer_optional=False, http=None)
+        found = replace(
+            found, peer=peer, peer_advertised=advertised, peer_optional=False, http=None, rabbitmq_api=None
+        )
         return replace(found, standalone=False, initial=None, join=[(local, self._peer[1])])
 
     def _for_clients(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import warnings
 from base64 import b64encode
 from contextlib import closing
@@ -16,27 +15,11 @@ import pytest
 
 from cluster.policies.policy import KEYS, Policy, check_policy
 from plait.wire.errors import SettingInvalid
-from tests.compare import brokers
-from tests.compare.processes import Processes
 from tests.integration.amqp.broker import wait_until
 from tests.integration.amqp.policy_scenarios import SCENARIOS, Host
 
 pytestmark = pytest.mark.verify
 VALUES = (-1, 0, 1, 2, 16, 1.5, True, "", "7D", "lazy", "balanced", "drop-head", "at-least-once")
-
-
-@pytest.fixture(scope="module")
-def ports(tmp_path_factory):
-    """The AMQP and management ports of RabbitMQ."""
-    if not shutil.which("micromamba"):
-        pytest.skip("micromamba is needed to install RabbitMQ 4.2")
-    (management,) = brokers.free_ports(1)
-    settings = f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {management}\n"
-    settings += "collect_statistics_interval = 500\n"
-    with Processes(tmp_path_factory.mktemp("policies") / "rabbitmq") as processes:
-        amqp = brokers.rabbitmq(processes, 1, settings, plugins="rabbitmq_management").ports["amqp"]
-        brokers.wait_for_ports(processes, [management])
-        yield amqp, management
 
 
 class Api:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gateways.common.http.messages import split_target
 from gateways.common.http.parser import HEADERS_MAX, RequestParser
-from gateways.http.routes import split_target
 
 BODY_BYTES_MAX = 4
 LINES = st.sampled_from(

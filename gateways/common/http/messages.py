@@ -60,3 +60,13 @@ class HttpRequest:
         """Set by the handler, and called if the connection closes before the response."""
         self.long_poll = False
         """Set by the handler if a shutdown should cancel the request instead of waiting for it."""
+
+
+def split_target(target: bytes) -> tuple[str, str]:
+    """Return the undecoded path and query of a target in origin or absolute form (RFC 9112, 3.2)."""
+    text = target.decode("latin-1")
+    if not text.startswith("/") and "://" in text:
+        _, slash, rest = text.partition("://")[2].partition("/")
+        text = slash + rest or "/"
+    path, _, query = text.partition("#")[0].partition("?")
+    return path, query

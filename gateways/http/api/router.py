@@ -9,11 +9,11 @@ from functools import partial
 from urllib.parse import parse_qsl, unquote
 
 from cluster.auth.principal import Principal
+from gateways.common.http.logins import Logins
 from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.responses import Refusal, json_response, method_not_allowed
 from gateways.http.api import actions, browse, connections, groups, resources
 from gateways.http.api.call import Call, Json, Params, decode_body, to_json
-from gateways.http.api.logins import Logins
-from gateways.http.responses import Refusal, json_response, method_not_allowed
 from node.broker import Broker, BrokerSession
 from plait.version import __version__
 from plait.wire import errors

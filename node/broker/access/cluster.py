@@ -17,7 +17,8 @@ from replication.runtime.promise import Promise
 
 class SessionCluster(GuardedService):
     def status(self) -> Promise[ClusterStatus]:
-        self._guard.require_administrator("see the cluster's status")
+        if not self._guard.monitors:
+            self._guard.require_administrator("see the cluster's status")
         return self._broker.cluster.status()
 
     def change_node(self, node_id: int, state: str) -> Promise[None]:
@@ -110,6 +111,10 @@ class SessionPermissions(GuardedService):
     def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
         self._guard.administer("grant permissions", user, **asdict(grant))
         return self._broker.permissions.grant(user, grant)
+
+    def replace(self, user: str, grant: Grant) -> Promise[bool]:
+        self._guard.administer("set permissions", user, **asdict(grant))
+        return self._broker.permissions.replace(user, grant)
 
     def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
         self._guard.administer("revoke permissions", user, **asdict(grant), everything=everything)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 from msgspec.structs import replace
 
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.auth.access_control import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import Destinations, Plan
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
@@ -56,7 +56,7 @@ class SessionExchanges(GuardedService):
         return self._broker.exchanges.unbind(self._namespace, binding, client)
 
     def describe(self, name: str, *, local: bool = False) -> Promise[ExchangeInfo]:
-        if not self.may(name, *RIGHTS):
+        if not self.may_list(name):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
         return self._broker.exchanges.describe(self._namespace, name, local)
 
@@ -64,16 +64,29 @@ class SessionExchanges(GuardedService):
         """List the exchanges on which the user has any right."""
         self._guard.require_login()
         listed = self._broker.exchanges.names(self._namespace, local)
-        return listed.map(lambda found: [each for each in found if self.may(each.name, *RIGHTS)])
+        return listed.map(lambda found: [each for each in found if self.may_list(each.name)])
 
     def bindings(self, source: str, *, local: bool = False) -> Promise[list[BindingInfo]]:
         self.require("read", source)
-        unqualify = self._guard.names.unqualify
+        listed = self._broker.exchanges.bindings(self._namespace, source, local)
+        return listed.map(lambda found: [*map(self._localized, found)])
 
-        def localized(found: list[BindingInfo]) -> list[BindingInfo]:
-            return [replace(b, destination=unqualify(b.destination)) if b.to == "queue" else b for b in found]
+    def find_bindings(self, source: str | None, to: str, destination: str | None) -> Iterator[BindingInfo]:
+        """Yield bindings of the exchanges that the user may read or monitors, from this node's catalogue.
 
-        return self._broker.exchanges.bindings(self._namespace, source, local).map(localized)
+        None stands for any source or destination. `to` is the type of the destination.
+        """
+        guard = self._guard
+        guard.require_login()
+        key = guard.names.qualify(destination) if destination and to == "queue" else destination
+        for each in self._broker.exchanges.find_bindings(self._namespace, source, to, key):
+            if self.may_list(each.source) if guard.monitors else self.may(each.source, "read"):
+                yield self._localized(each)
+
+    def _localized(self, binding: BindingInfo) -> BindingInfo:
+        if binding.to != "queue":
+            return binding
+        return replace(binding, destination=self._guard.names.unqualify(binding.destination))
 
     def publish(
         self,
@@ -193,9 +206,15 @@ class SessionExchanges(GuardedService):
             self._guard.refuse(f"{right} permission on exchange {exchange or DEFAULT_EXCHANGE_ALIAS!r:.300}")
 
     def may(self, exchange: str, *rights: Right) -> bool:
+        return self._guard.is_granted(self._key(exchange), *rights)
+
+    def may_list(self, exchange: str) -> bool:
+        return self._guard.may_list(self._key(exchange))
+
+    def _key(self, exchange: str) -> str:
         """An exchange belongs to the session's namespace, even if its name begins with another one."""
         names = self._guard.names
         key = names.prefix + (exchange or DEFAULT_EXCHANGE_ALIAS)
         if not names.prefix and names.owner(key) != ("", key):
             key = ESCAPE + key
-        return self._guard.is_granted(key, *rights)
+        return key

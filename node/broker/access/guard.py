@@ -6,6 +6,7 @@ import fnmatch
 import re
 from typing import Any, NoReturn, TypeVar
 
+from cluster.auth.accounts import MONITORING
 from node.broker.access.localize import localize
 from node.broker.auth.access_control import RIGHTS, AccessControl, Right
 from node.broker.consume.attachment import Attachment
@@ -26,11 +27,12 @@ _EVERY_NAME = (fnmatch.translate("*"), ".*", "^.*", "^.*$")
 class Guard:
     """Turns a client's names into keys, or raises PermissionDenied. A refusal does not reveal what exists."""
 
-    def __init__(self, control: AccessControl, user: str, names: Namespace) -> None:
+    def __init__(self, control: AccessControl, user: str, names: Namespace, monitoring: bool = False) -> None:
         self.user = user
         self.names = names
         self.catalogue = control.catalogue
         self._control = control
+        self._monitoring = monitoring
         self._allowed: dict[Right, dict[str, str]] = {right: {} for right in RIGHTS}  # keys by name
         self._polls: dict[Promise[Any], str] = {}
         self._attachments: dict[Attachment, str] = {}
@@ -38,6 +40,17 @@ class Guard:
     @property
     def unrestricted(self) -> bool:
         return not self._control.enforced() or self._control.is_administrator(self.user)
+
+    @property
+    def monitors(self) -> bool:
+        """Whether the user may see nodes and all connections."""
+        return self.unrestricted or (self._monitoring and self._control.has_tag(self.user, MONITORING))
+
+    def may_list(self, key: str) -> bool:
+        """Return whether lists show a name. For a monitor, any permission in its namespace is enough."""
+        if self.is_granted(key, *RIGHTS):
+            return True
+        return self.monitors and any(self.may_share(right, key) for right in RIGHTS)
 
     def key(self, right: Right, name: str) -> str:
         """Return the key of a queue or topic on which the user has `right`."""

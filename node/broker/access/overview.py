@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS
-from node.broker.overview.results import ConnectionInfo, Destination, Overview
+from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
 from node.monitoring.totals import in_slices
 from replication.runtime.promise import Promise, spawn
@@ -34,6 +34,20 @@ class SessionOverview(GuardedService):
 
         return self._broker.overview.connections().map(visible)
 
+    def connection_details(self, protocol: str) -> Promise[list[ConnectionDetails]]:
+        """Like `connections`, for one protocol. A monitoring session gets all of them too."""
+        guard = self._guard
+        guard.require_login()
+        listed = self._broker.overview.connection_details(protocol)
+        return listed.map(lambda found: [each for each in found if guard.monitors or each.info.user == guard.user])
+
+    def close_connection(self, connection: ConnectionInfo, reason: str) -> Promise[None]:
+        guard = self._guard
+        if not guard.user or connection.user != guard.user:
+            guard.require_administrator("close another user's connection")
+        guard.log("close a connection", connection.address, owner=connection.user, reason=reason)
+        return self._broker.overview.close_connection(connection, reason)
+
     async def _visible(self) -> Overview:
         guard, names, clock = self._guard, self._guard.names, self._broker.overview.clock
         found = await self._broker.overview.get().wait()
@@ -54,7 +68,7 @@ class SessionOverview(GuardedService):
             and guard.may_share("read", each.name)
             and all(guard.may(topic, "read") for topic in each.topics)
         ]
-        return replace(found, destinations=destinations, groups=groups)
+        return replace(found, destinations=destinations, groups=groups, traffic={})
 
     def _localize(self, destination: Destination) -> Destination:
         short = self._guard.names.unqualify

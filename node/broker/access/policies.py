@@ -49,13 +49,13 @@ class SessionPolicies(GuardedService):
         """Return what applies to a queue or topic. Nothing does if it is missing or hidden from the user."""
         key = self._guard.names.qualify(name)
         topic = self._guard.catalogue.topic(key)
-        if topic is None or topic.overlay is None or not self._guard.may(key, *RIGHTS):
+        if topic is None or topic.overlay is None or not self._guard.may_list(key):
             return NO_POLICIES
         return topic.overlay.policies
 
     def of_exchange(self, name: str) -> AppliedPolicies:
         """Like `of_queue`, but the exchange need not exist."""
-        is_visible = self._exchanges.may(name, *RIGHTS)
+        is_visible = self._exchanges.may_list(name)
         return self._definitions.policies.of_exchange(self._host, name) if is_visible else NO_POLICIES
 
     @property

@@ -36,17 +36,24 @@ class BrokerSession:
     """
 
     def __init__(
-        self, broker: Broker, principal: Principal, namespace: str, *, qualified_names: bool = False
+        self,
+        broker: Broker,
+        principal: Principal,
+        namespace: str,
+        *,
+        qualified_names: bool = False,
+        monitoring: bool = False,
     ) -> None:
         """Raises NameInvalid.
 
         With `qualified_names`, "shop.orders" in the default namespace means "orders" in the namespace "shop".
+        With `monitoring`, a user who has that tag sees more in lists.
         """
         self.limits = broker.limits
         self.limits_reached = broker.access.limits_reached
         self.cluster_id = broker.cluster_id
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
-        self._guard = guard = Guard(broker.access, principal.user, self.names)
+        self._guard = guard = Guard(broker.access, principal.user, self.names, monitoring)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)
         self.topology = SessionTopology(broker, guard)

@@ -49,6 +49,10 @@ class SessionTopology(GuardedService):
     def is_administrator(self) -> bool:
         return self._guard.unrestricted
 
+    @property
+    def is_monitor(self) -> bool:
+        return self._guard.monitors
+
     def namespaces(self) -> list[str]:
         """List the default namespace, and the registered ones in which the user has any right."""
         guard = self._guard
@@ -66,6 +70,11 @@ class SessionTopology(GuardedService):
         """Look up a topic or queue. Raises PermissionDenied, whether or not it exists."""
         topic = self._guard.catalogue.topic(self._guard.visible_key(name))
         return None if topic is None or topic.internal else _view(name, topic)
+
+    def listed(self, name: str) -> TopicView | None:
+        """Look up a topic or queue. One that `topics` omits is reported as missing."""
+        topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
+        return None if topic is None else self._if_visible(topic)
 
     def topic_by_id(self, topic_id: int) -> TopicView | None:
         """Look up a topic or queue. One that the user may not see is reported as missing."""
@@ -95,6 +104,13 @@ class SessionTopology(GuardedService):
         """Return the host of each node that can take new replicas, whether or not it is up."""
         self._guard.require_login()
         return {node.node_id: node.host_id for node in self._guard.catalogue.nodes() if node.state == "active"}
+
+    def hosts(self) -> dict[int, tuple[int, str]]:
+        """Return the id and the name of each node's host."""
+        self._guard.require_login()
+        nodes = self._guard.catalogue.nodes()
+        names = {node.node_id: node.name for node in nodes}
+        return {node.node_id: (node.host_id, names.get(node.host_id, "")) for node in nodes}
 
     def default_replicas(self) -> int:
         return min(len(set(self.active_nodes().values())), self._guard.catalogue.settings.default_replicas)
@@ -132,7 +148,7 @@ class SessionTopology(GuardedService):
 
     def _if_visible(self, topic: Topic) -> TopicView | None:
         guard = self._guard
-        if topic.internal or not guard.names.has(topic.name) or not guard.is_granted(topic.name, *RIGHTS):
+        if topic.internal or not guard.names.has(topic.name) or not guard.may_list(topic.name):
             return None
         return _view(guard.names.unqualify(topic.name), topic)
 

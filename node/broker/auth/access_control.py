@@ -59,11 +59,15 @@ class AccessControl:
         """
         host = self.catalogue.definitions.hosts.get(virtual_host)
         namespace = virtual_host.removeprefix("/") if host is None else host.namespace
-        restricted = self.enforced() and not self.is_administrator(user)
-        if restricted and not any((namespace, right) in self.rules(user) for right in RIGHTS):
+        if not self.is_member(user, namespace):
             self.log_refusal(user, f"no permission in virtual host {virtual_host!r}")
             raise PermissionDenied(f"user {user!r} has no permission in virtual host {virtual_host!r}")
         return namespace
+
+    def is_member(self, user: str, namespace: str) -> bool:
+        """Return whether the user has any permission in a namespace."""
+        restricted = self.enforced() and not self.is_administrator(user)
+        return not restricted or any((namespace, right) in self.rules(user) for right in RIGHTS)
 
     def is_administrator(self, user: str) -> bool:
         found = self.catalogue.definitions.users.get(user)

@@ -10,7 +10,12 @@ from msgspec import Struct
 from cluster.auth.patterns import join_rules, split_rules
 from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model.account_commands import ChangePermissions
-from cluster.model.definition_commands import ClearPermissions, CreateVirtualHost, DeleteVirtualHost
+from cluster.model.definition_commands import (
+    ClearPermissions,
+    CreateVirtualHost,
+    DeleteVirtualHost,
+    SetPermissions,
+)
 from cluster.model.names import check_namespace
 from node.broker.auth.access_control import RIGHTS
 from node.broker.service import BrokerService, spawned
@@ -69,6 +74,16 @@ class PermissionAdmin(BrokerService):
         if grant.namespace:
             await self._create_namespace(grant.namespace, False)
         return await self._change(user, grant, remove=False)
+
+    @spawned("set permissions")
+    async def replace(self, user: str, grant: Grant) -> bool:
+        """Set a user's patterns in a registered namespace in one step. Return whether it had none before."""
+        configure, write, read = map(join_rules, (grant.configure, grant.write, grant.read))
+        await self._find_user(user)
+        host = self._host(grant.namespace).name
+        is_new = self._catalogue.definitions.users.permissions(user, host) is None
+        await self._metadata.submit_nowait(SetPermissions(host, user, configure, write, read, 0)).wait()
+        return is_new
 
     @spawned("revoke")
     async def revoke(self, user: str, grant: Grant, everything: bool) -> list[Grant]:

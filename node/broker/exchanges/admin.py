@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -128,10 +128,20 @@ class ExchangeAdmin(BrokerService):
         """List the bindings of an exchange in creation order. Fails with NotFound."""
         host = await self._host(namespace, local)
         self._definitions.exchanges.find(host, source)
-        return [
-            BindingInfo(source, each.destination, each.to, each.routing_key, dict(each.arguments))
-            for each in self._definitions.exchanges.bindings.from_exchange(host, source)
-        ]
+        return list(self.find_bindings(namespace, source, "", None))
+
+    def find_bindings(
+        self, namespace: str, source: str | None, to: str, destination: str | None
+    ) -> Iterator[BindingInfo]:
+        """Yield bindings from this node's catalogue. None stands for any source or destination."""
+        host, bindings = self._definitions.hosts.name_of(namespace), self._definitions.exchanges.bindings
+        if destination is not None:
+            found = bindings.to_queue(destination) if to == "queue" else bindings.to_exchange(host, destination)
+        else:
+            found = bindings.all(host) if source is None else bindings.from_exchange(host, source)
+        for each in found:
+            if each.host == host and source in (None, each.source):
+                yield BindingInfo(each.source, each.destination, each.to, each.routing_key, dict(each.arguments))
 
     def _check_owner(self, binding: BindingInfo, client: str) -> None:
         topic = self._catalogue.topic(binding.destination) if binding.to == "queue" else None

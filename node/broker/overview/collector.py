@@ -6,23 +6,23 @@ Names come from the local catalogue and figures from the leaders' memory, so no 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.model.features import LEVEL_7
-from node.broker.overview.leader_reports import GroupReport, LeaderReports, PartitionReport
-from node.broker.overview.results import ConnectionInfo, Group, GroupOffset, Overview, total
-from node.broker.overview.rows import build_destination, group_offsets
+from node.broker.overview.leader_reports import LEVEL_6_FIELDS, GroupReport, LeaderReports, PartitionReport
+from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Group, GroupOffset, Overview, total
+from node.broker.overview.rows import build_destination, group_offsets, sum_traffic
 from node.broker.overview.stuck import NO_MAJORITY
 from node.broker.results import Stuck
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.monitoring.totals import in_slices
-from plait.wire.errors import BadRequest, NotFound, PlaitError
+from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise
 
@@ -40,13 +40,21 @@ FALLBACK_MS = 90_000
 """How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
 
 
+class Gateway(Protocol):
+    """`gateways.common.listener.Listener` documents the methods."""
+
+    def list_connections(self, node: int) -> Iterable[ConnectionInfo]: ...
+    def details_of(self, number: int) -> dict[str, Any]: ...
+    def close_connection(self, number: int, connected_ms: int, reason: str) -> None: ...
+
+
 class ClusterOverview(BrokerService):
     """`Broker.overview`. Its cost depends on the number of partitions, but not on the number of callers."""
 
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
-        self.listeners: list[Callable[[int], Iterable[ConnectionInfo]]] = []
-        """Each takes this node's id and lists the connections of one gateway."""
+        self.gateways: dict[str, Gateway] = {}
+        """By protocol."""
         self.clock = context.clock
         self._node_id = context.metadata.node_id
         self._leaders = context.rpc.leaders
@@ -55,7 +63,7 @@ class ClusterOverview(BrokerService):
         )
         self._lock = trio.Lock()
         self._cached: Overview | None = None
-        self._collected_ns = self._expires_ns = 0
+        self.collected_ns = self._expires_ns = 0
         context.peers.serve(CHANNEL, self._serve)
 
     @spawned("overview")
@@ -64,7 +72,7 @@ class ClusterOverview(BrokerService):
         async with self._lock:
             if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
                 began_ns = self.clock.monotonic_ns()
-                self._cached, self._collected_ns = await self._collect(), began_ns
+                self._cached, self.collected_ns = await self._collect(), began_ns
                 partitions = sum(each.partitions for each in self._cached.destinations)
                 cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
                 self._expires_ns = self.clock.monotonic_ns() + cache_ns
@@ -80,13 +88,26 @@ class ClusterOverview(BrokerService):
         now_ns = self.clock.monotonic_ns()
         if self._cached is None or now_ns >= self._expires_ns + FALLBACK_MS * 1_000_000:
             return None
-        return self._cached, (now_ns - self._collected_ns) // 1_000_000
+        return self._cached, (now_ns - self.collected_ns) // 1_000_000
 
     @spawned("connections")
     async def connections(self) -> list[ConnectionInfo]:
         """List the client connections of all nodes that respond."""
         found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
         return [each for node in sorted(found) for each in found[node]]
+
+    @spawned("connection details")
+    async def connection_details(self, protocol: str) -> list[ConnectionDetails]:
+        """Like `connections`, for one protocol."""
+        found = await self._ask(self._peers.nodes_up(), "details", protocol, list[ConnectionDetails])
+        return [each for node in sorted(found) for each in found[node]]
+
+    @spawned("close connection")
+    async def close_connection(self, found: ConnectionInfo, reason: str) -> None:
+        """Begin to close a connection if it is still open. Rejects with Unavailable."""
+        argument = found.node, found.protocol, found.id, found.connected_ms, reason
+        if found.node not in await self._ask({found.node} - {self._node_id}, "close", argument, bool):
+            raise Unavailable(f"node {found.node}, which has the connection, did not respond; try again")
 
     def diagnose(self, name: str) -> Promise[list[Stuck]]:
         """Return why a queue or topic is stuck, according to the overview. Rejects with NotFound."""
@@ -135,12 +156,15 @@ class ClusterOverview(BrokerService):
         partitions = {group: report for each in leaders.values() for group, report in each.items()}
         silent = set(up).difference(leaders)
         destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
+        traffic = {}
         listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
         async for topic in in_slices(self.clock, listed):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
             if "no_quorum" in outages and self._metadata.lacks_quorum():
                 outages.append(NO_MAJORITY)
             reports = [partitions.get(group) for group in topic.groups]
+            if counted := sum_traffic(reports):
+                traffic[topic.name] = counted
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
             replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
             destinations.append(build_destination(topic, replicas, reports, outages, shared, reading, complete))
@@ -152,6 +176,7 @@ class ClusterOverview(BrokerService):
             [_group(each, positions[each.name]) for each in groups],
             [node.node_id for node in catalogue.nodes() if node.node_id not in leaders],
             complete,
+            traffic,
         )
 
     def _outage(self, group: int, silent: set[int]) -> str:
@@ -184,18 +209,33 @@ class ClusterOverview(BrokerService):
                 return self._local.partitions(argument)
             case "connections":
                 return self._local_connections()
+            case "details":
+                return self._local_details(argument)
+            case "close":
+                return self._close(*argument)
         raise BadRequest(f"unknown request {request!r:.60} on channel {CHANNEL}")
 
     async def _local_connections(self) -> list[ConnectionInfo]:
-        return [
-            each for listener in self.listeners async for each in in_slices(self.clock, listener(self._node_id))
-        ]
+        listed = (each for gateway in self.gateways.values() for each in gateway.list_connections(self._node_id))
+        return [each async for each in in_slices(self.clock, listed)]
+
+    async def _local_details(self, protocol: str) -> list[ConnectionDetails]:
+        gateway = self.gateways.get(protocol)
+        if gateway is None:
+            return []
+        listed = in_slices(self.clock, gateway.list_connections(self._node_id))
+        return [ConnectionDetails(each, gateway.details_of(each.id)) async for each in listed]
+
+    async def _close(self, node: int, protocol: str, number: int, connected_ms: int, reason: str) -> bool:
+        if node == self._node_id and protocol in self.gateways:
+            self.gateways[protocol].close_connection(number, connected_ms, reason)
+        return True
 
     @spawned("overview report")
     async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
         result = await self._handle(head[0], msgpack.decode(payload))
         if head[0] == "partitions" and self._catalogue.features < LEVEL_7:
-            result = {group: report[:-1] for group, report in result.items()}  # older nodes refuse `limits`
+            result = {group: report[:LEVEL_6_FIELDS] for group, report in result.items()}
         return [], [msgpack.encode(result)]
 
 

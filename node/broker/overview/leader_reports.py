@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
+from node.broker.overview.results import Traffic
 from node.coordinator.group_coordinator import CoordinatorState
 from node.monitoring.totals import in_slices
 from node.partition.delivery_report import (
@@ -47,6 +48,11 @@ class PartitionReport(NamedTuple):
     """The age of the record at each requested offset."""
     limits: Sequence[str] = ()
     """The codes of the limits that the partition has reached."""
+    traffic: Traffic | None = None
+
+
+LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
+"""Older nodes refuse a report with more fields."""
 
 
 class LeaderReports:
@@ -97,6 +103,13 @@ class LeaderReports:
                 redis,
                 {offset: age_ms(partition, offset, now_ms) for offset in offsets.get(group.group, ())},
                 partition.limits.codes(),
+                Traffic(
+                    self._node_id,
+                    group.term,
+                    partition.dispatcher.delivered_records,
+                    partition.dispatcher.redelivered_records,
+                    sum([each.history.acked_records for each in state.shared.values()]),
+                ),
             )
         return reports
 

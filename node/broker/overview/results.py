@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
@@ -80,6 +81,18 @@ class Group(Struct, frozen=True):
     offsets: list[GroupOffset]
 
 
+class Traffic(NamedTuple):
+    """What a leader has counted for the shared subscriptions of a partition, or the sum for several partitions."""
+
+    leader: int
+    """The leader of the first partition."""
+    term: int
+    """Changes with a leader. Only counts of the same term can be compared."""
+    delivered: int
+    redelivered: int
+    acked: int
+
+
 class Overview(Struct, frozen=True):
     time_ms: int
     destinations: list[Destination]
@@ -88,6 +101,8 @@ class Overview(Struct, frozen=True):
     """Nodes that are down, did not respond in time, or run a version without the overview."""
     groups_complete: bool
     """False if a coordinator did not report, so that groups and offset-based subscriptions may be missing."""
+    traffic: dict[str, Traffic] = {}
+    """For each destination whose partitions all reported it."""
 
 
 class ConsumerInfo(Struct, frozen=True):
@@ -115,6 +130,13 @@ class ConnectionInfo(Struct, frozen=True):
     connected_ms: int
     bytes_received: int
     consumers: list[ConsumerInfo]
+
+
+class ConnectionDetails(Struct, frozen=True):
+    """A client connection, with what only its gateway can interpret."""
+
+    info: ConnectionInfo
+    details: dict[str, Any]
 
 
 def total(figures: Iterable[int | None]) -> int | None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from cluster.catalogue.topics import Topic
 from node.broker.overview.leader_reports import GroupReport, PartitionReport
-from node.broker.overview.results import Destination, GroupOffset, Subscription, largest, total
+from node.broker.overview.results import Destination, GroupOffset, Subscription, Traffic, largest, total
 from node.broker.overview.stuck import explain, is_paused
 from node.partition.delivery_report import DeliveryReport
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -64,6 +64,14 @@ def build_destination(
         stuck=rows[0].stuck if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
     )
+
+
+def sum_traffic(reports: Reports) -> Traffic | None:
+    found = [each.traffic for each in reports if each is not None and each.traffic is not None]
+    if len(found) < len(reports):
+        return None
+    _, *counts = map(sum, zip(*found, strict=True))
+    return Traffic(found[0].leader, *counts)
 
 
 def group_offsets(topic: Topic, reports: Reports, group: GroupReport) -> list[GroupOffset]:

@@ -13,9 +13,9 @@ from plait import Client, connect
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import CLIENT_NAME, usage_error, with_client
-from plait.cli.rabbitmq.definitions import parse_definitions
 from plait.cli.rabbitmq.importer import Importer
 from plait.config import exit_codes
+from plait.wire.rabbitmq_definitions import parse_definitions
 
 app = App(name="import", help="Import another broker's definitions.")
 

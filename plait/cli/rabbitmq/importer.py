@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TypeVar, cast
@@ -10,24 +9,16 @@ from typing import TypeVar, cast
 import msgspec
 
 from plait import Client, Exchange, PlaitError, connect
-from plait.cli.rabbitmq.definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table
 from plait.cli.rabbitmq.users import import_user
 from plait.client.exchange import ExchangeType
 from plait.wire.errors import AuthenticationFailed, Closed, NameInvalid, NotFound
 from plait.wire.names import ESCAPE, collides
 from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.queue_arguments import ARGUMENTS, parse_declaration
+from plait.wire.rabbitmq_definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table
 
 T = TypeVar("T", bound=InHost)
 KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")
-_DROPPED_KEYS = ("ha-", "federation-", "shards-per-node", "routing-key")
-_NO_EFFECT = {"queue-version": 2}
-_INFORMATIONAL_PARAMETERS = (
-    "cluster_name",
-    "internal_cluster_id",
-    "cluster_tags",
-    "imported_definition_hash_value",
-)
 
 
 class Unmapped(msgspec.Struct):
@@ -72,7 +63,8 @@ class Importer:
         for permission in found.permissions:
             with self._attempt("permission", self._host_of(permission), permission.user):
                 await self._grant(admin, permission, grants.get(permission.user, []))
-        self._note_unsupported()
+        for left_out in found.unsupported(self._default_host):
+            self._note(*left_out)
 
     async def _register(self, admin: Client, host: str) -> bool:
         """Return whether the namespace already existed."""
@@ -99,7 +91,7 @@ class Importer:
         for operator, policies in ((False, self._in(host, found.policies)), (True, self._operator_policies(host))):
             for policy in policies:
                 with self._attempt("policy", host, policy.name):
-                    definition = self._supported(host, policy)
+                    definition = policy.supported()
                     if (policy.name, operator) not in known:
                         await client.set_policy(
                             policy.name,
@@ -153,48 +145,23 @@ class Importer:
         host = self._host_of(permission)
         if host not in self._hosts:
             raise NotFound("its vhost was not imported")
-        read, write, configure = map(_patterns, (permission.read, permission.write, permission.configure))
-        if read or write or configure:
-            await admin.grant(
-                permission.user, read=read, write=write, configure=configure, namespace=self._hosts[host]
-            )
-            held = next((each for each in grants if each["namespace"] == self._hosts[host]), {})
-            wanted = {"read": read, "write": write, "configure": configure}
-            self._count("permission", all({*wanted[right]} <= {*held.get(right, ())} for right in wanted))
+        wanted = permission.patterns()
+        read, write, configure = wanted["read"], wanted["write"], wanted["configure"]
+        await admin.grant(
+            permission.user, read=read, write=write, configure=configure, namespace=self._hosts[host]
+        )
+        held = next((each for each in grants if each["namespace"] == self._hosts[host]), {})
+        self._count("permission", all({*wanted[right]} <= {*held.get(right, ())} for right in wanted))
 
     def _operator_policies(self, host: str) -> list[Policy]:
         policies = []
         for each in self._in(host, self._definitions.parameters):
             if each.component == "operator_policy":
                 try:
-                    policies.append(msgspec.structs.replace(msgspec.convert(each.value, Policy), name=each.name))
+                    policies.append(each.as_policy())
                 except msgspec.ValidationError as error:
                     self._note("policy", host, each.name, f"it is invalid: {error}")
         return policies
-
-    def _supported(self, host: str, policy: Policy) -> Table:
-        """RabbitMQ 3 exports keys of mirroring and plugins, which are left out so that the others apply."""
-        definition = {key: value for key, value in policy.definition.items() if not key.startswith(_DROPPED_KEYS)}
-        if dropped := [key for key in policy.definition if key not in definition]:
-            self._note("policy", host, policy.name, f"these keys have no equivalent: {', '.join(dropped)}")
-        return definition or _NO_EFFECT  # it still hides the policies with a lower priority
-
-    def _note_unsupported(self) -> None:
-        found = self._definitions
-        for host in found.vhosts:
-            queue_type = host.default_queue_type or (host.metadata or {}).get("default_queue_type")
-            if queue_type in ("quorum", "stream"):
-                reason = f"its default queue type is not kept; clients must declare x-queue-type={queue_type}"
-                self._note("vhost", None, host.name, reason)
-            if host.limits:
-                self._note("vhost", None, host.name, "connection and queue limits per vhost are not supported")
-        for each in found.topic_permissions:
-            reason = f"the routing keys on exchange {each.get('exchange')} are not restricted"
-            self._note("topic permission", each.get("vhost"), str(each.get("user")), reason)
-        for parameter in (*found.parameters, *found.global_parameters):
-            if parameter.component != "operator_policy" and parameter.name not in _INFORMATIONAL_PARAMETERS:
-                reason = f"{parameter.component} parameters are not supported"
-                self._note("parameter", parameter.vhost, parameter.name, reason)
 
     def _host_of(self, item: InHost) -> str:
         return item.vhost or self._default_host
@@ -235,10 +202,3 @@ async def _declare_exchange(client: Client, exchange: Resource) -> None:
 def _fingerprint(binding: Table) -> bytes:
     fields = [binding[name] for name in ("destination", "to", "routing_key", "arguments")]
     return msgspec.json.encode(fields, order="sorted")
-
-
-def _patterns(expression: str) -> list[str]:
-    """RabbitMQ searches a name for the expression, whereas Plait's patterns match the whole name."""
-    if expression in ("", "^$"):
-        return []
-    return ["*"] if expression in (".*", "^.*", "^.*$") else [f"re:.*(?:{expression}).*"]

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 from plait import BadRequest, Client
-from plait.cli.rabbitmq.definitions import User
 from plait.wire.passwords import import_hash
+from plait.wire.rabbitmq_definitions import User
 
 
 async def import_user(admin: Client, user: User, exists: bool) -> list[str]:
@@ -14,7 +12,6 @@ async def import_user(admin: Client, user: User, exists: bool) -> list[str]:
     notes = ["connection and channel limits per user are not supported"] if user.limits else []
     if exists:
         return ["the user exists; its password and tags were not changed", *notes]
-    tags = re.findall(r"[^,\s]+", user.tags) if isinstance(user.tags, str) else list(filter(None, user.tags))
     rabbitmq_hash = user.hashing_algorithm or "", user.password_hash or ""
     try:
         problem = "" if user.password or import_hash(*rabbitmq_hash) else "it has no password"
@@ -25,6 +22,9 @@ async def import_user(admin: Client, user: User, exists: bool) -> list[str]:
     elif user.name == "guest":
         notes.append("unlike RabbitMQ, Plait lets this user log in from any host; delete it unless you need it")
     await admin.put_user(
-        user.name, password=user.password or None, rabbitmq_hash=None if problem else rabbitmq_hash, tags=tags
+        user.name,
+        password=user.password or None,
+        rabbitmq_hash=None if problem else rabbitmq_hash,
+        tags=user.tag_list,
     )
     return notes

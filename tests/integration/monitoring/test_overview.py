@@ -176,7 +176,7 @@ async def test_connections_and_consumers_of_all_protocols_are_seen_from_another_
                 gateways.append(SqsGateway(*shared, ListenerLimits(), tls=False))
             for each in gateways:
                 _, ports[each.protocol] = await each.start()
-                node.broker.overview.listeners.append(each.list_connections)
+                node.broker.overview.gateways[each.protocol] = each
                 nursery.start_soon(each.run)
         broker, stack = cluster.node(1).broker, ExitStack()
         async with plait.connect(f"{HOST}:{ports['native']}", name="operator", **ADMIN) as admin:

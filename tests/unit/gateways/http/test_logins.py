@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from cluster.auth.principal import Principal
+from gateways.common.http.logins import TOKEN_LIFETIME_S, TOKENS_PER_USER, Logins
 from gateways.common.http.messages import HttpRequest
-from gateways.http.api.logins import TOKEN_LIFETIME_S, TOKENS_PER_USER, Logins
 from plait.wire.errors import AuthenticationFailed
 
 

@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from gateways.http.policy import ConsolePolicy
+from gateways.common.http.policy import ConsolePolicy
 from gateways.http.routes import HttpRoutes
 from gateways.http.server import HttpGateway
 from node.monitoring.health import SERVING, Health

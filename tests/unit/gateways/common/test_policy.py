@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from gateways.common.http.messages import HttpRequest
-from gateways.http.policy import ConsolePolicy
-from gateways.http.responses import Refusal
+from gateways.common.http.policy import ConsolePolicy
+from gateways.common.http.responses import Refusal
 from node.monitoring.health import Health
 from plait.config.settings import Settings
 from plait.serve_console import http_routes

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from gateways.common.http.hosts import host_name, is_trusted_host
 from gateways.common.http.messages import Headers
-from gateways.http.responses import Refusal
+from gateways.common.http.responses import Refusal
 
 
 class ConsolePolicy(Struct, frozen=True):

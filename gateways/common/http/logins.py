@@ -8,13 +8,14 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable
+from contextlib import suppress
 
 from msgspec import Struct
 
 from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest
 from node.broker import ANONYMOUS, Broker
-from node.broker.auth.login import Login
+from node.broker.auth.login import Authenticator, Login
 from plait.wire.errors import AuthenticationFailed
 from replication.runtime.environment import Clock
 
@@ -49,14 +50,7 @@ class Logins:
             return token.login.principal
         if scheme != b"basic":
             raise AuthenticationFailed("this cluster requires a login; send Basic credentials or a bearer token")
-        try:
-            user, password = base64.b64decode(credentials, validate=True).decode().split(":", 1)
-        except ValueError:
-            raise AuthenticationFailed("Basic credentials must be USER:PASSWORD in UTF-8 and base64") from None
-        login = self._auth.new_login(request.peer_host, lambda reason: None)
-        await login.check_password(user, password)
-        login.close()
-        return login.principal
+        return await check_basic(self._auth, request)
 
     async def log_in(self, request: HttpRequest, user: str, password: str) -> tuple[Principal, str]:
         """Check a password and return a new token. Raises like `authenticate`."""
@@ -78,6 +72,25 @@ class Logins:
     def _revoke(self, digest: bytes) -> None:
         if token := self._tokens.pop(digest, None):
             token.login.close()
+
+
+async def check_basic(auth: Authenticator, request: HttpRequest) -> Principal:
+    """Check a request's Basic credentials. Raises like `Logins.authenticate`."""
+    user, password = basic_credentials(request)
+    login = auth.new_login(request.peer_host, lambda reason: None)
+    await login.check_password(user, password)
+    login.close()
+    return login.principal
+
+
+def basic_credentials(request: HttpRequest) -> tuple[str, str]:
+    """Return the user and the password. Raises AuthenticationFailed."""
+    scheme, credentials = _authorization(request)
+    with suppress(ValueError):
+        user, password = base64.b64decode(credentials, validate=True).decode().split(":", 1)
+        if scheme == b"basic":
+            return user, password
+    raise AuthenticationFailed("Basic credentials must be USER:PASSWORD in UTF-8 and base64")
 
 
 def _authorization(request: HttpRequest) -> tuple[bytes, bytes]:

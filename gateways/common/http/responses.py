@@ -28,6 +28,7 @@ class Refusal(Exception):
 
     def __init__(self, status: int, code: str, message: str, headers: str = "") -> None:
         super().__init__(message)
+        self.status, self.code = status, code
         self.response = json_response(status, {"error": message, "code": code}, headers)
 
 

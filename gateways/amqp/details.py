@@ -1,0 +1,66 @@
+"""Describes a connection, its channels and its consumers, with the field names of RabbitMQ's management API."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from gateways.amqp.channel import Channel
+from gateways.amqp.confirms import PublishTracker
+from gateways.amqp.consumers import Consumer, Consumers
+from gateways.amqp.message import plain_value
+from gateways.amqp.session import Session
+from gateways.amqp.tables import decode_table
+
+
+def describe_session(session: Session, address: tuple[str, int]) -> dict[str, Any]:
+    channels = [cast(Channel, each) for each in session.channels()]
+    properties = json_value(decode_table(session.client_properties))
+    name = properties.get("connection_name")
+    return {
+        "host": address[0],
+        "port": address[1],
+        "user": session.user,
+        "state": "closing" if session.closing else "blocked" if session.is_blocked else "running",
+        "auth_mechanism": session.mechanism,
+        "channel_max": session.channel_max,
+        "frame_max": session.frame_max,
+        "timeout": round(session.heartbeat_timeout_s / 2),
+        "client_properties": properties,
+        **({"user_provided_name": name} if isinstance(name, str) else {}),
+        "channels": [_channel(each) for each in channels if not each.closed],
+    }
+
+
+def json_value(value: Any) -> Any:
+    """Convert a field value for JSON. Bytes that are not UTF-8 appear as escapes."""
+    if isinstance(value, dict):
+        return {name: json_value(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [json_value(item) for item in value]
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else plain_value(value)
+
+
+def _channel(channel: Channel) -> dict[str, Any]:
+    consumers, tracker = channel.existing_state(Consumers), channel.existing_state(PublishTracker)
+    return {
+        "number": channel.number,
+        "transactional": channel.transactional,
+        "confirm": tracker is not None and tracker.confirming,
+        "messages_unconfirmed": tracker.unconfirmed if tracker else 0,
+        "messages_unacknowledged": len(consumers.unacked.by_tag) if consumers else 0,
+        "prefetch_count": consumers.prefetch if consumers else 0,
+        "global_prefetch_count": consumers.shared_prefetch if consumers else 0,
+        "consumers": [_consumer(each) for each in consumers.by_tag.values() if each.active] if consumers else [],
+    }
+
+
+def _consumer(consumer: Consumer) -> dict[str, Any]:
+    return {
+        "queue": consumer.queue,
+        "consumer_tag": consumer.tag,
+        "ack_required": not consumer.no_ack,
+        "exclusive": consumer.method.exclusive,
+        "prefetch_count": consumer.prefetch,
+        "consumer_timeout": consumer.timeout_ms,
+        "arguments": json_value(consumer.method.arguments),
+    }

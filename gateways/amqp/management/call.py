@@ -1,0 +1,167 @@
+"""What a handler gets for one request, and the errors that it raises."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from cluster.auth.principal import Principal
+from gateways.amqp.scope import Scope
+from gateways.common.http.messages import HttpRequest
+from node.broker import BrokerSession
+from plait.wire.errors import BadRequest, NameInvalid
+
+if TYPE_CHECKING:
+    from gateways.amqp.management.server import ManagementGateway
+
+T = TypeVar("T")
+Json = dict[str, Any]
+ROOT = "/"
+
+
+class ApiError(Exception):
+    def __init__(self, status: int, error: str, reason: str, headers: str = "") -> None:
+        super().__init__(reason)
+        self.status, self.headers = status, headers
+        self.body = {"error": error, "reason": reason}
+
+
+class Status(msgspec.Struct, frozen=True):
+    """A response other than 200. A handler that returns None answers with 204."""
+
+    code: int
+    body: Json | None = None
+    headers: str = ""
+
+
+def stored(created: bool) -> Status:
+    return Status(201 if created else 204)
+
+
+def not_found() -> ApiError:
+    return ApiError(404, "Object Not Found", "Not Found")
+
+
+def not_authorised(reason: str) -> ApiError:
+    return ApiError(401, "not_authorised", reason)
+
+
+def one(found: list[T]) -> T:
+    """Return the first item. Raises 404 if there is none."""
+    if not found:
+        raise not_found()
+    return found[0]
+
+
+class Call:
+    """One authenticated request. Call `close` after it."""
+
+    def __init__(
+        self, gateway: ManagementGateway, http: HttpRequest, principal: Principal, user: str, query: dict[str, str]
+    ) -> None:
+        self.gateway = gateway
+        self.env = gateway.env
+        self.http = http
+        self.user = user
+        """The name that the client gave, even if authentication is off."""
+        self.query = query
+        self._principal = principal
+        self._sessions: list[BrokerSession] = []
+        self._scopes: dict[str, Scope] = {}
+        self.cluster = self._open("", qualified_names=True)
+        """The session for what belongs to no virtual host. Its names are keys, so it reaches every queue."""
+
+    def close(self) -> None:
+        for session in self._sessions:
+            session.close()
+
+    def require_administrator(self) -> None:
+        if not self.cluster.topology.is_administrator:
+            raise not_authorised("Not administrator user")
+
+    def require_monitor(self) -> None:
+        if not self.cluster.topology.is_monitor:
+            raise not_authorised("Not monitor user")
+
+    @property
+    def client_left(self) -> bool:
+        return self.http.cancel is None
+
+    def flag(self, name: str) -> bool:
+        return self.query.get(name) == "true"
+
+    def body(self, shape: type[T], **more: object) -> T:
+        """Decode the body, in which RabbitMQ also takes numbers and booleans as text, and null for a default."""
+        try:
+            parsed = msgspec.json.decode(self.http.body or b"{}")
+            if not isinstance(parsed, dict):
+                raise BadRequest("not_json")
+            given = {name: value for name, value in parsed.items() if value is not None}
+            for name in ("arguments", "properties", "definition"):
+                if given.get(name) == []:  # Erlang's empty table
+                    given[name] = {}
+            return msgspec.convert(given | more, shape, strict=False)
+        except msgspec.ValidationError as error:
+            raise BadRequest(str(error)) from None
+        except (msgspec.DecodeError, UnicodeError, RecursionError):
+            raise BadRequest("not_json") from None
+
+    # Virtual hosts
+
+    def vhosts(self) -> list[str]:
+        """List the virtual hosts that the user may open."""
+        return [name or ROOT for name in self.cluster.topology.namespaces() if self._may_open(name)]
+
+    async def vhost_exists(self, vhost: str) -> bool:
+        """Only a missing one needs a quorum."""
+        namespace, access = vhost.removeprefix(ROOT), self.gateway.around.broker.access
+        if namespace and not access.is_registered(namespace):
+            await self.cluster.topology.refresh().wait()
+        return vhost == ROOT or access.is_registered(namespace)
+
+    async def scope(self, vhost: str) -> Scope:
+        """Open a virtual host. Raises 404 or 401."""
+        if vhost not in self._scopes:
+            namespace = vhost.removeprefix(ROOT)
+            try:
+                session = self._open(namespace)
+            except NameInvalid:
+                raise not_found() from None
+            # Without authentication, AMQP clients use a virtual host without creating it.
+            if not await self.vhost_exists(vhost) and not (self._is_open_broker and _is_in_use(session)):
+                raise not_found()
+            if not self._may_open(namespace):
+                raise not_authorised("User not authorised to access virtual host")
+            self._scopes[vhost] = Scope(session, f"rabbitmq_api/{self.http.peer_host}", vhost)
+        return self._scopes[vhost]
+
+    async def scopes(self, vhost: str | None) -> list[Scope]:
+        """Open one virtual host, or all that the user may open."""
+        return [await self.scope(each) for each in (self.vhosts() if vhost is None else [vhost])]
+
+    @cached_property
+    def node_names(self) -> dict[int, str]:
+        """The name of each node's host, in the form that RabbitMQ's tools expect."""
+        hosts = self.cluster.topology.hosts()
+        return {node: f"plait-{host}@{name or 'localhost'}" for node, (host, name) in hosts.items()}
+
+    @property
+    def _is_open_broker(self) -> bool:
+        return not self.gateway.around.broker.auth.required
+
+    def _may_open(self, namespace: str) -> bool:
+        return self.gateway.around.broker.access.is_member(self._principal.user, namespace)
+
+    def _open(self, namespace: str, qualified_names: bool = False) -> BrokerSession:
+        broker = self.gateway.around.broker
+        session = BrokerSession(
+            broker, self._principal, namespace, qualified_names=qualified_names, monitoring=True
+        )
+        self._sessions.append(session)
+        return session
+
+
+def _is_in_use(session: BrokerSession) -> bool:
+    return bool(session.names.name and (session.topology.topics("queue") or session.topology.topics("topic")))

@@ -1,0 +1,108 @@
+"""The overview and the nodes. A node is a host, with the totals of its shards."""
+
+from __future__ import annotations
+
+from msgspec import UNSET
+
+from cluster.exchanges.table import TYPES
+from gateways.amqp.management import connections, exchanges, queues
+from gateways.amqp.management.call import Call, Json, one
+from gateways.amqp.management.listing import listing, selector
+from node.broker import NodeStatus
+from plait.version import __version__
+
+API_VERSION = "4.2.0"
+"""The version of RabbitMQ whose API this follows. Tools choose their requests by it."""
+VERSIONS = {"rabbitmq_version": API_VERSION, "product_name": "Plait", "product_version": __version__}
+
+
+async def overview(call: Call) -> Json:
+    """Sum what the user may see."""
+    figures, visible = await call.gateway.rates.figures(), await queues.find_all(call, None)
+    found = [figures.get(each.key) for each in visible]
+    messages, stats = queues.totals(found)
+    connected = await connections.find_all(call)
+    row = {
+        **VERSIONS,
+        "management_version": API_VERSION,
+        "cluster_name": call.cluster.cluster_id,
+        "node": call.node_names[call.cluster.topology.node_id],
+        "rates_mode": "basic",
+        "default_queue_type": "classic",
+        "exchange_types": [{"name": each, "enabled": True} for each in TYPES],
+        "message_stats": stats,
+        "queue_totals": messages,
+        "object_totals": {
+            "connections": len(connected),
+            "channels": sum(len(each.details["channels"]) for each in connected),
+            "consumers": sum(each.row.consumers or 0 for each in found if each is not None),
+            "exchanges": len(await exchanges.find_all(call, None)),
+            "queues": len(visible),
+        },
+    }
+    return selector(call)(row | ({"listeners": listeners(call)} if call.cluster.topology.is_monitor else {}))
+
+
+def listeners(call: Call) -> list[Json]:
+    """List this node's AMQP and management listeners, with RabbitMQ's names for their protocols."""
+    around, node = call.gateway.around, call.node_names[call.cluster.topology.node_id]
+    tls = around.certificate_expiry_s() is not None
+    protocols = {"amqp": "amqp/ssl" if tls else "amqp", call.gateway.protocol: "https" if tls else "http"}
+    return [
+        {
+            "node": node,
+            "protocol": protocols[each.protocol],
+            "ip_address": each.address[0],
+            "port": each.address[1],
+            "tls": tls,
+        }
+        for each in around.listeners
+        if each.protocol in protocols
+    ]
+
+
+async def name(call: Call) -> Json:
+    return {"name": call.cluster.cluster_id}
+
+
+async def version(call: Call) -> str:
+    return API_VERSION
+
+
+async def nodes(call: Call) -> object:
+    return await listing(call, await _rows(call))
+
+
+async def node(call: Call, name: str) -> Json:
+    return selector(call)(await _find(call, name))
+
+
+async def memory(call: Call, name: str) -> Json:
+    used_bytes = (await _find(call, name)).get("mem_used")
+    return {"memory": "not_available" if used_bytes is None else {"strategy": "rss", "total": {"rss": used_bytes}}}
+
+
+async def _find(call: Call, name: str) -> Json:
+    return one([each for each in await _rows(call) if each["name"] == name])
+
+
+async def _rows(call: Call) -> list[Json]:
+    call.require_monitor()
+    status = await call.cluster.cluster.status().wait()
+    return [_row(call, each) for each in status.nodes if each.state != "removed"]
+
+
+def _row(call: Call, status: NodeStatus) -> Json:
+    """As in RabbitMQ, a node that does not respond has no figures."""
+    row = {
+        "name": call.node_names.get(status.node),
+        "type": "disc",
+        "running": status.heard,
+        "being_drained": status.state == "draining",
+        "mem_used": status.memory_bytes,
+        "disk_free": status.disk_free_bytes,
+        "uptime": UNSET if status.uptime_s is UNSET else 1_000 * status.uptime_s,
+    }
+    if status.alarms is not UNSET:
+        row |= {"mem_alarm": "memory" in status.alarms, "disk_free_alarm": "disk" in status.alarms}
+    return {name: value for name, value in row.items() if value is not UNSET}

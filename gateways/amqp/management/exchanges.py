@@ -1,0 +1,182 @@
+"""Exchanges and bindings."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import AsyncIterator
+from urllib.parse import quote, quote_plus
+
+import msgspec
+from msgspec import Struct
+
+from gateways.amqp import exchanges as amqp
+from gateways.amqp.details import json_value
+from gateways.amqp.management import queues
+from gateways.amqp.management.call import Call, Json, Status, not_found, one, stored
+from gateways.amqp.management.listing import lazy_listing, selector
+from gateways.amqp.scope import Scope
+from node.broker import BindingInfo, ExchangeInfo
+from node.monitoring.totals import in_slices
+from plait.wire.errors import NotFound
+from plait.wire.native.requests.exchanges import POLICY_ALTERNATE_EXCHANGE
+from plait.wire.rabbitmq_definitions import Resource
+
+DEFAULT_ALIAS = "amq.default"
+"""The default exchange's name in a URL."""
+
+
+class NewBinding(Struct):
+    routing_key: str = ""
+    arguments: Json = {}
+
+
+def real_name(name: str) -> str:
+    return "" if name == DEFAULT_ALIAS else name
+
+
+async def find_all(call: Call, vhost: str | None) -> list[tuple[Scope, ExchangeInfo]]:
+    return [
+        (scope, each)
+        for scope in await call.scopes(vhost)
+        for each in await scope.broker.exchanges.names(local=True).wait()
+    ]
+
+
+async def search(call: Call, vhost: str | None = None) -> object:
+    return await lazy_listing(
+        call, await find_all(call, vhost), lambda each: each[1].name, lambda each: _row(*each)
+    )
+
+
+async def describe(call: Call, vhost: str, name: str) -> Json:
+    scope = await call.scope(vhost)
+    found = await _find(scope, real_name(name), local=True) or await _find(scope, real_name(name))
+    if found is None:
+        raise not_found()
+    return selector(call)(_row(scope, found))
+
+
+async def put(call: Call, vhost: str, name: str) -> Status:
+    scope = await call.scope(vhost)
+    exchange = call.body(queues.Declared, name=amqp.exchange_name(real_name(name)))
+    is_new = await _find(scope, exchange.name) is None
+    await declare(scope, exchange)
+    return stored(is_new)
+
+
+async def declare(scope: Scope, exchange: Resource) -> None:
+    flags = exchange.durable, exchange.auto_delete, exchange.internal
+    await amqp.create_exchange(
+        scope, ExchangeInfo(exchange.name, exchange.type or "direct", *flags, exchange.arguments)
+    )
+
+
+async def delete(call: Call, vhost: str, name: str) -> None:
+    scope, name = await call.scope(vhost), amqp.exchange_name(real_name(name))
+    if await _find(scope, name) is None:
+        raise not_found()
+    await amqp.delete_exchange(scope, name, call.flag("if-unused"))
+
+
+def declaration(scope: Scope, exchange: ExchangeInfo) -> Json:
+    arguments = {name: value for name, value in exchange.arguments.items() if name != POLICY_ALTERNATE_EXCHANGE}
+    return msgspec.structs.asdict(exchange) | {"vhost": scope.virtual_host, "arguments": json_value(arguments)}
+
+
+def _row(scope: Scope, exchange: ExchangeInfo) -> Json:
+    policy = scope.broker.policies.of_exchange(exchange.name).policy
+    return declaration(scope, exchange) | ({"policy": policy} if policy else {})
+
+
+async def _find(scope: Scope, name: str, local: bool = False) -> ExchangeInfo | None:
+    try:
+        return await scope.broker.exchanges.describe(name, local=local).wait()
+    except NotFound:
+        return None
+
+
+# Bindings. `to` is "queue" or "exchange".
+
+
+async def find_bindings(
+    call: Call, vhost: str | None, source: str | None = None, to: str = "", destination: str | None = None
+) -> AsyncIterator[tuple[str, BindingInfo]]:
+    """Yield declared bindings with their virtual host. None stands for any."""
+    for scope in await call.scopes(vhost):
+        async for each in in_slices(call.env.clock, scope.broker.exchanges.find_bindings(source, to, destination)):
+            yield scope.virtual_host, each
+
+
+async def search_bindings(
+    call: Call,
+    vhost: str | None = None,
+    source: str | None = None,
+    destination: str | None = None,
+    *,
+    to: str = "",
+) -> object:
+    """Include the bindings that the default exchange has to every queue."""
+    source = source and real_name(source)
+    found = []
+    if not source and to != "exchange":
+        names = (
+            [each[:2] for each in await queues.find_all(call, vhost)]
+            if destination is None
+            else [(vhost or "", destination)]
+        )
+        found = [(host, BindingInfo("", name, "queue", name)) for host, name in names]
+    found += [each async for each in find_bindings(call, vhost, source, to, destination)]
+    return await lazy_listing(call, found, lambda each: each[1].destination, lambda each: _binding_row(*each))
+
+
+async def bindings_to(call: Call, vhost: str, destination: str, *, to: str) -> object:
+    return await search_bindings(call, vhost, None, destination, to=to)
+
+
+async def bind(call: Call, vhost: str, source: str, destination: str, *, to: str) -> Status:
+    scope, body = await call.scope(vhost), call.body(NewBinding)
+    name = destination if to == "queue" else amqp.exchange_name(real_name(destination))
+    binding = BindingInfo(amqp.exchange_name(real_name(source)), name, to, body.routing_key, body.arguments)
+    await amqp.bind(scope, binding)
+    location = f"{quote(destination, safe='')}/{quote(_properties_key(binding), safe='')}"
+    return Status(201, headers=f"Location: {location}\r\n")
+
+
+async def describe_binding(call: Call, vhost: str, source: str, destination: str, key: str, *, to: str) -> Json:
+    return _binding_row(vhost, await _find_binding(call, vhost, source, to, destination, key))
+
+
+async def unbind(call: Call, vhost: str, source: str, destination: str, key: str, *, to: str) -> None:
+    await amqp.unbind(await call.scope(vhost), await _find_binding(call, vhost, source, to, destination, key))
+
+
+def binding_declaration(vhost: str, binding: BindingInfo) -> Json:
+    return {
+        "source": binding.source,
+        "vhost": vhost,
+        "destination": binding.destination,
+        "destination_type": binding.to,
+        "routing_key": binding.routing_key,
+        "arguments": json_value(binding.arguments),
+    }
+
+
+async def _find_binding(call: Call, vhost: str, source: str, to: str, destination: str, key: str) -> BindingInfo:
+    """Some tools give the routing key itself instead of its encoded form."""
+    found = [each async for _, each in find_bindings(call, vhost, source, to, destination)]
+    plain = [each for each in found if each.routing_key == key and not each.arguments]
+    return one([each for each in found if _properties_key(each) == key] or plain)
+
+
+def _binding_row(vhost: str, binding: BindingInfo) -> Json:
+    return binding_declaration(vhost, binding) | {"properties_key": _properties_key(binding)}
+
+
+def _properties_key(binding: BindingInfo) -> str:
+    """Name a binding among those between the same two ends."""
+    key = quote_plus(binding.routing_key).replace("~", "%7E")
+    if not binding.arguments:
+        return key or "~"
+    digest = hashlib.sha256(msgspec.json.encode(json_value(binding.arguments), order="sorted")).digest()
+    return f"{key}~{base64.urlsafe_b64encode(digest[:9]).decode()}"

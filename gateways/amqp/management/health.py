@@ -1,0 +1,107 @@
+"""The health checks. One that fails answers with 503 and the reason. Any user may run them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from cluster.catalogue.machine import METADATA_GROUP
+from gateways.amqp.management import cluster
+from gateways.amqp.management.call import Call, Status
+from node.monitoring.totals import in_slices
+from plait.wire.errors import BadRequest
+
+_UNIT_DAYS = {"days": 1, "weeks": 7, "months": 30, "years": 365}
+_PROTOCOL_ALIASES = {"amqp091": "amqp", "amqp0.9.1": "amqp", "amqps": "amqp/ssl", "amqp091+tls": "amqp/ssl"}
+NAMES_SHOWN = 100
+
+
+def _result(reason: str, **details: object) -> Status:
+    return (
+        Status(503, {"status": "failed", "reason": reason, **details}) if reason else Status(200, {"status": "ok"})
+    )
+
+
+async def ready(call: Call) -> Status:
+    """The same as /readyz."""
+    return _result("; ".join((await call.gateway.around.health.of_host())[1]))
+
+
+async def aliveness(call: Call, vhost: str) -> Status:
+    await call.scope(vhost)
+    return await ready(call)
+
+
+async def _alarms(call: Call, *, local: bool) -> Status:
+    status = await call.gateway.around.broker.cluster.status().wait()
+    alarms = [
+        {"node": call.node_names.get(each.node), "resource": resource}
+        for each in status.nodes
+        if not local or each.node == status.asked_node
+        for resource in each.alarms or ()
+    ]
+    return _result("There are alarms in effect" if alarms else "", alarms=alarms)
+
+
+async def _quorum_critical(call: Call) -> Status:
+    """Fail if stopping this host would leave a replicated partition without a majority."""
+    broker, hosts = call.gateway.around.broker, call.cluster.topology.hosts()
+    topology, own = broker.topology, hosts[broker.node_id]
+
+    def is_critical(group: int) -> bool:
+        nodes = topology.replicas(group)
+        others = [node for node in nodes if hosts.get(node) != own]
+        return 0 < len(others) < len(nodes) and 2 * sum(map(topology.is_up, others)) <= len(nodes)
+
+    topics = in_slices(call.env.clock, broker.access.catalogue.topics())
+    critical = [each.name async for each in topics if any(map(is_critical, each.groups))]
+    shown = [{"name": key} for key in critical if call.cluster.topology.listed(key)][:NAMES_SHOWN]
+    reason = "There are queues that would lose their quorum if this node is shut down"
+    return _result(reason if critical or is_critical(METADATA_GROUP) else "", queues=shown)
+
+
+async def _port(call: Call, port: str) -> Status:
+    if not port.isascii() or not port.isdigit() or len(port) > 5:
+        raise BadRequest(f"a port must be a number, got {port!r:.60}")
+    ports = [each.address[1] for each in call.gateway.around.listeners]
+    if int(port) in ports:
+        return Status(200, {"status": "ok", "port": int(port)})
+    return _result("No active listener", missing=int(port), ports=ports)
+
+
+async def _protocol(call: Call, names: str) -> Status:
+    protocols = [each["protocol"] for each in cluster.listeners(call)]
+    missing = [each for each in names.lower().split(",") if _PROTOCOL_ALIASES.get(each, each) not in protocols]
+    if not missing:
+        return Status(200, {"status": "ok", "protocols": protocols})
+    return _result("No active listener", missing=missing, protocols=protocols)
+
+
+async def _certificate(call: Call, within: str, unit: str) -> Status:
+    if unit not in _UNIT_DAYS or not (within.isascii() and within.isdigit() and len(within) < 10):
+        raise BadRequest(f"give a number and one of {', '.join(_UNIT_DAYS)}, got {within!r:.60} and {unit!r:.60}")
+    expiry_s = call.gateway.around.certificate_expiry_s()
+    until_s = call.env.clock.wall_ms() / 1_000 + int(within) * _UNIT_DAYS[unit] * 86_400
+    return _result("Certificates expiring" if expiry_s is not None and expiry_s <= until_s else "")
+
+
+async def _below_connection_limit(call: Call) -> Status:
+    gateway = call.gateway
+    connections, limit = (
+        sum(each.counters.connections_now for each in gateway.siblings),
+        gateway.limits.connections_max,
+    )
+    return _result("node connection limit is reached" if connections >= limit else "", limit=limit)
+
+
+CHECKS: dict[str, Callable[..., Awaitable[Status]]] = {
+    "alarms": partial(_alarms, local=False),
+    "local-alarms": partial(_alarms, local=True),
+    "node-is-quorum-critical": _quorum_critical,
+    "port-listener/*": _port,
+    "protocol-listener/*": _protocol,
+    "certificate-expiration/*/*": _certificate,
+    "below-node-connection-limit": _below_connection_limit,
+    **dict.fromkeys(("virtual-hosts", "is-in-service", "ready-to-serve-clients"), ready),
+    **dict.fromkeys(("metadata-store/initialized", "metadata-store/initialized/with-data"), ready),
+}

@@ -1,0 +1,107 @@
+"""The query parameters of lists: filtering by name, sorting, paging and the choice of columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+
+from cluster.policies.patterns import PatternSet, check_pattern
+from gateways.amqp.management.call import ApiError, Call, Json
+from node.monitoring.totals import in_slices
+from plait.wire.errors import BadRequest
+
+T = TypeVar("T")
+PAGE_SIZE_DEFAULT = 100
+PAGE_SIZE_MAX = 500
+COLUMNS_MAX = 100
+
+
+async def listing(call: Call, rows: Sequence[Json]) -> object:
+    return await lazy_listing(call, rows, lambda row: str(row.get("name", "")), lambda row: row)
+
+
+async def lazy_listing(
+    call: Call, items: Sequence[T], name_of: Callable[[T], str], row_of: Callable[[T], Json]
+) -> object:
+    """Build only the rows of the page, unless they must be sorted. As in RabbitMQ, a filter needs a page."""
+    clock, page, total_count = call.env.clock, _page(call), len(items)
+    if page and call.query.get("name"):
+        matches = _matcher(call)
+        items = [each async for each in in_slices(clock, items) if matches(name_of(each))]
+    if column := call.query.get("sort"):
+        keys = [_sort_key(row_of(each), column) async for each in in_slices(clock, items)]
+        items = [items[index] for index in sorted(range(len(keys)), key=keys.__getitem__)]
+    if call.flag("sort_reverse"):
+        items = items[::-1]
+    filtered_count = len(items)
+    if page:
+        number, size = page
+        items = items[(number - 1) * size : number * size]
+        if not items and number > 1:
+            reason = f"Page out of range, page: {number} page size: {size}, len: {filtered_count}"
+            raise ApiError(400, "page_out_of_range", reason)
+    select = selector(call)
+    rows = [msgspec.Raw(msgspec.json.encode(select(row_of(each)))) async for each in in_slices(clock, items)]
+    if not page:
+        return rows
+    return {
+        "filtered_count": filtered_count,
+        "item_count": len(rows),
+        "items": rows,
+        "page": number,
+        "page_count": -(-filtered_count // size),
+        "page_size": size,
+        "total_count": total_count,
+    }
+
+
+def selector(call: Call) -> Callable[[Json], Json]:
+    """Return a function that keeps the `columns` of a row, such as "name,message_stats.publish"."""
+    paths = [each.split(".") for each in call.query.get("columns", "").split(",") if each]
+    if len(paths) > COLUMNS_MAX:
+        raise BadRequest(f"at most {COLUMNS_MAX} columns can be chosen, got {len(paths):,}")
+    return lambda row: _select(row, paths) if paths else row
+
+
+def _select(value: Any, paths: list[list[str]]) -> Any:
+    if isinstance(value, list):
+        return [_select(each, paths) for each in value]
+    if [] in paths or not isinstance(value, dict):
+        return value
+    below: dict[str, list[list[str]]] = {}
+    for first, *rest in paths:
+        below.setdefault(first, []).append(rest)
+    return {name: _select(value[name], rest) for name, rest in below.items() if name in value}
+
+
+def _page(call: Call) -> tuple[int, int] | None:
+    if "page" not in call.query:
+        return None
+    try:
+        number, size = int(call.query["page"]), int(call.query.get("page_size", PAGE_SIZE_DEFAULT))
+    except ValueError:
+        raise BadRequest("Pagination parameters are invalid") from None
+    if number < 1 or not 1 <= size <= PAGE_SIZE_MAX:
+        reason = f"Invalid pagination parameters: page number {number}, page size {size}"
+        raise ApiError(400, "invalid_pagination_parameters", reason)
+    return number, size
+
+
+def _matcher(call: Call) -> Callable[[str], object]:
+    text = call.query["name"]
+    if not call.flag("use_regex"):
+        return lambda name: text.lower() in name.lower()
+    check_pattern(f"(?i){text}")
+    return PatternSet([f"(?i){text}"]).matching
+
+
+def _sort_key(row: Json, column: str) -> tuple[int, float, str]:
+    """Missing values come first, then numbers, then text."""
+    value: Any = row
+    for name in column.split("."):
+        value = value.get(name) if isinstance(value, dict) else None
+    if value is None:
+        return 0, 0, ""
+    return (1, value, "") if isinstance(value, int | float) else (2, 0, str(value))

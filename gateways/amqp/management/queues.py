@@ -1,0 +1,176 @@
+"""Queues and their figures. A topic appears as a stream."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from gateways.amqp import methods
+from gateways.amqp.management import connections
+from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, stored
+from gateways.amqp.management.listing import lazy_listing, selector
+from gateways.amqp.management.rates import Counts, Figures
+from gateways.amqp.queues import delete_queue, find_or_create, purge_queue
+from gateways.amqp.scope import Scope
+from node.broker import TopicView
+from node.monitoring.totals import in_slices
+from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.queue_arguments import declared_arguments
+from plait.wire.rabbitmq_definitions import Resource
+
+CURRENT_S = 1.0
+"""How long the page of one queue waits for current counts, before it uses those of the overview."""
+
+
+class Declared(Resource, kw_only=True):
+    """The body that declares a queue or exchange. Unlike in an export, `durable` is off unless it is given."""
+
+    durable: bool = False
+
+
+class Queue(NamedTuple):
+    vhost: str
+    name: str
+    key: str
+    view: TopicView
+
+
+async def find_all(call: Call, vhost: str | None) -> list[Queue]:
+    """List the visible queues and topics, sorted by virtual host and name, from this node's catalogue."""
+    session = call.cluster if vhost is None else (await call.scope(vhost)).broker
+    found = []
+    for kind in ("queue", "topic"):
+        async for view in in_slices(call.env.clock, session.topology.topics(kind)):
+            key = session.names.qualify(view.name)
+            namespace, name = session.names.owner(key) if vhost is None else (vhost, view.name)
+            found.append(Queue(namespace or ROOT, name, key, view))
+    return sorted(found, key=lambda each: each[:2])
+
+
+async def search(call: Call, vhost: str | None = None) -> object:
+    found = await find_all(call, vhost)
+    is_bare = call.flag("disable_stats") and not call.flag("enable_queue_totals")
+    figures = None if is_bare else await call.gateway.rates.figures()
+    return await lazy_listing(call, found, lambda each: each.name, lambda each: _row(call, each, figures))
+
+
+async def describe(call: Call, vhost: str, name: str) -> Json:
+    scope = await call.scope(vhost)
+    view = scope.broker.topology.listed(name)
+    if view is None:
+        await scope.broker.topology.refresh().wait()
+        view = scope.broker.topology.listed(name)
+    if view is None:
+        raise not_found()
+    queue = Queue(vhost, name, scope.broker.names.qualify(name), view)
+    row = _row(call, queue, await call.gateway.rates.figures())
+    if view.kind == "queue" and not row["exclusive"] and scope.broker.topology.rights(name):
+        with suppress(PlaitError), trio.move_on_after(CURRENT_S):
+            if status := await scope.broker.declared.status(name, scope.client).wait():
+                row |= _messages(status.ready - status.delayed, status.leased)
+                row |= {"messages_delayed": status.delayed, "consumers": status.consumers, "state": "running"}
+    row["consumer_details"] = await connections.consumers_of_queue(call, scope, name)
+    return selector(call)(row)
+
+
+async def put(call: Call, vhost: str, name: str) -> Status:
+    queue = call.body(Declared, name=name)
+    return stored(await declare(await call.scope(vhost), queue))
+
+
+async def declare(scope: Scope, queue: Resource) -> bool:
+    """Return whether the queue is new."""
+    if not queue.name:
+        raise BadRequest("a queue needs a name")
+    arguments = ({"x-queue-type": queue.type} if queue.type else {}) | queue.arguments
+    method = methods.QueueDeclare(queue.name, False, queue.durable, False, queue.auto_delete, False, arguments)
+    return await find_or_create(scope, queue.name, method) is None
+
+
+async def delete(call: Call, vhost: str, name: str) -> None:
+    if await delete_queue(await call.scope(vhost), name, call.flag("if-unused"), call.flag("if-empty")) is None:
+        raise not_found()
+
+
+async def purge(call: Call, vhost: str, name: str) -> None:
+    await purge_queue(await call.scope(vhost), name)
+
+
+def declaration(queue: Queue) -> Json:
+    """Describe a queue as it was declared, without policies. One of another protocol counts as a quorum queue."""
+    settings = queue.view.declared or queue.view.settings
+    arguments = declared_arguments({"attributes": settings.attributes})
+    if arguments.get("x-dead-letter-strategy") == "at-most-once":  # recorded also if it was not given
+        del arguments["x-dead-letter-strategy"]
+    auto_delete, exclusive = getattr(settings, "auto_delete", False), bool(getattr(settings, "exclusive", None))
+    other = "stream" if queue.view.kind == "topic" else "classic" if auto_delete or exclusive else "quorum"
+    return {
+        "name": queue.name,
+        "vhost": queue.vhost,
+        "type": arguments.setdefault("x-queue-type", other),
+        "durable": arguments.pop("durable", not exclusive),
+        "auto_delete": auto_delete,
+        "exclusive": exclusive,
+        "arguments": arguments,
+    }
+
+
+def totals(found: Iterable[Figures | None]) -> tuple[Json, Json]:
+    """Return the sums of the message counts, and of `message_stats`, over the available queues."""
+    available = [each for each in found if each is not None]
+    ready, leased = sum([_ready(each) for each in available]), sum([_leased(each) for each in available])
+    counts = [sum([each.counts[index] for each in available]) for index in range(len(Counts._fields))]
+    rates = [
+        round(sum([each.rates[index] for each in available if each.rates and index < len(each.rates)]), 1)
+        for index in range(len(counts))
+    ]
+    return _messages(ready, leased), _message_stats(counts, rates)
+
+
+def _row(call: Call, queue: Queue, figures: dict[str, Figures] | None) -> Json:
+    applied = call.cluster.policies.of_queue(queue.key)
+    row = declaration(queue) | {
+        "policy": applied.policy,
+        "operator_policy": applied.operator_policy,
+        "effective_policy_definition": applied.definition,
+    }
+    found = figures.get(queue.key) if figures else None
+    if found is None:
+        is_down = figures is not None and queue.key in call.gateway.rates.unavailable
+        return row | {"state": "down"} if is_down else row
+    replicas = call.cluster.topology.replicas(queue.view, 0)
+    names = call.node_names
+    return row | {
+        "state": "running",
+        "node": names.get(found.leader),
+        "leader": names.get(found.leader),
+        "members": [names.get(node) for node in replicas],
+        "online": [names.get(node) for node, is_up in replicas.items() if is_up],
+        "consumers": found.row.consumers,
+        "message_bytes": found.row.size_bytes,
+        "messages_delayed": found.row.delayed,
+        **_messages(_ready(found), _leased(found)),
+        "message_stats": _message_stats(found.counts, found.rates or ()),
+    }
+
+
+def _ready(found: Figures) -> int:
+    """Delayed messages are left out, as in RabbitMQ, where the exchange holds them."""
+    row = found.row
+    return (row.records or 0) - (0 if row.kind == "topic" else (row.leased or 0) + (row.delayed or 0))
+
+
+def _leased(found: Figures) -> int:
+    return 0 if found.row.kind == "topic" else found.row.leased or 0
+
+
+def _messages(ready: int, leased: int) -> Json:
+    return {"messages": ready + leased, "messages_ready": ready, "messages_unacknowledged": leased}
+
+
+def _message_stats(counts: Iterable[int], rates: Iterable[float]) -> Json:
+    details = {f"{name}_details": {"rate": rate} for name, rate in zip(Counts._fields, rates, strict=False)}
+    return dict(zip(Counts._fields, counts, strict=True)) | details

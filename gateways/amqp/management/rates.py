@@ -1,0 +1,106 @@
+"""Samples the overview's counters in the background, so that the first request already has rates."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from node.broker import Broker
+from node.broker.overview.results import Destination, Overview, Traffic
+from node.monitoring.totals import in_slices
+from plait.wire.errors import PlaitError
+
+SAMPLE_MS = 5_000
+"""RabbitMQ's default interval of statistics."""
+SAMPLE_MS_PER_PARTITION = 3
+"""Stretches the interval in a large cluster, so that sampling takes about 2% of a core."""
+SPAN_MS = 4_000
+"""A rate is the mean since the newest sample that is at least this old."""
+
+
+class Counts(NamedTuple):
+    """The counters of a queue or topic, under RabbitMQ's names."""
+
+    publish: int
+    deliver_get: int
+    redeliver: int
+    ack: int
+
+
+class Figures(NamedTuple):
+    row: Destination
+    leader: int
+    counts: Counts
+    rates: tuple[float, ...] | None
+    """Per second, for as many of `counts` as can be compared with an earlier sample."""
+
+
+class _Sample(NamedTuple):
+    time_ns: int
+    counts: dict[str, tuple[int, Counts] | None]
+    """By key, with the term. None for a queue that did not report."""
+
+
+_NEW = Counts(0, 0, 0, 0)
+
+
+class Rates:
+    def __init__(self, broker: Broker) -> None:
+        self._overviews = broker.overview
+        self._clock = broker.overview.clock
+        self._samples: deque[_Sample] = deque(maxlen=8)
+        self._overview: Overview | None = None
+        self._figures: dict[str, Figures] = {}
+        self.unavailable: set[str] = set()
+        """The keys of the queues and topics that have a partition without a leader."""
+        self._lock = trio.Lock()
+
+    async def run(self) -> None:
+        while True:
+            with suppress(PlaitError):
+                await self.figures()
+            partitions = sum(each.partitions for each in self._overview.destinations) if self._overview else 0
+            await self._clock.sleep_ms(max(SAMPLE_MS, partitions * SAMPLE_MS_PER_PARTITION))
+
+    async def figures(self) -> dict[str, Figures]:
+        """Return the figures of each available queue and topic, by key. The caller decides who may see them."""
+        async with self._lock:
+            overview = await self._overviews.get().wait()
+            if overview is not self._overview:
+                self._figures = await self._compare(overview)
+                self._overview = overview
+                self.unavailable = {each.name for each in overview.destinations if each.unavailable_partitions}
+            return self._figures
+
+    async def _compare(self, overview: Overview) -> dict[str, Figures]:
+        sample = _Sample(self._overviews.collected_ns, {})
+        old_enough = [each for each in self._samples if sample.time_ns - each.time_ns >= SPAN_MS * 1_000_000]
+        earlier = old_enough[-1] if old_enough else next(iter(self._samples), None)
+        figures = {}
+        async for row in in_slices(self._clock, overview.destinations):
+            traffic = overview.traffic.get(row.name)
+            sample.counts[row.name] = None
+            if traffic is not None and row.published is not None:
+                counts = Counts(row.published, traffic.delivered, traffic.redelivered, traffic.acked)
+                sample.counts[row.name] = traffic.term, counts
+                rates = earlier and _rates(row.name, traffic, counts, earlier, sample.time_ns)
+                figures[row.name] = Figures(row, traffic.leader, counts, rates)
+        while old_enough and self._samples[0] is not earlier:
+            self._samples.popleft()
+        self._samples.append(sample)
+        return figures
+
+
+def _rates(key: str, traffic: Traffic, counts: Counts, earlier: _Sample, now_ns: int) -> tuple[float, ...] | None:
+    before = earlier.counts.get(key, (traffic.term, _NEW))
+    if before is None or now_ns <= earlier.time_ns:
+        return None
+    term, old = before
+    if counts.publish < old.publish:  # the queue was created again
+        term, old = traffic.term, _NEW
+    span_s = (now_ns - earlier.time_ns) / 1e9
+    rates = tuple([round(max(0, new - was) / span_s, 1) for new, was in zip(counts, old, strict=True)])
+    return rates if term == traffic.term else rates[:1]  # only the first count survives a change of leader

@@ -1,0 +1,173 @@
+"""The table of endpoints, and the translation of errors."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from urllib.parse import unquote
+
+from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.management import (
+    cluster,
+    connections,
+    definitions,
+    exchanges,
+    health,
+    messages,
+    policies,
+    queues,
+    users,
+    vhosts,
+)
+from gateways.amqp.management.call import ApiError, Call, not_authorised, not_found
+from plait.wire import errors
+from plait.wire.errors import PlaitError
+
+Handler = Callable[..., Awaitable[object]]
+"""Gets the `Call`, then the path segment for each `*` of its route."""
+Methods = dict[str, Handler]
+
+
+def _object(describe: Handler, put: Handler, delete: Handler, **options: object) -> Methods:
+    return {
+        "GET": partial(describe, **options),
+        "PUT": partial(put, **options),
+        "DELETE": partial(delete, **options),
+    }
+
+
+def _lists(name: str, search: Handler) -> dict[str, Methods]:
+    """A list for all virtual hosts, and one for each."""
+    return {name: {"GET": search}, f"{name}/*": {"GET": search}}
+
+
+def _bindings(letter: str, to: str) -> dict[str, Methods]:
+    search, bind, describe, unbind = (
+        partial(each, to=to)
+        for each in (exchanges.search_bindings, exchanges.bind, exchanges.describe_binding, exchanges.unbind)
+    )
+    path = f"bindings/*/e/*/{letter}/*"
+    return {path: {"GET": search, "POST": bind}, f"{path}/*": {"GET": describe, "DELETE": unbind}}
+
+
+async def _none(call: Call, *names: str) -> list[object]:
+    return []
+
+
+ROUTES: dict[str, Methods] = {
+    "overview": {"GET": cluster.overview},
+    "cluster-name": {"GET": cluster.name},
+    "version": {"GET": cluster.version},
+    "nodes": {"GET": cluster.nodes},
+    "nodes/*": {"GET": cluster.node},
+    "nodes/*/memory": {"GET": cluster.memory},
+    "whoami": {"GET": users.whoami},
+    "definitions": {"GET": definitions.export, "POST": definitions.load},
+    "definitions/*": {"GET": definitions.export, "POST": definitions.load},
+    "vhosts": {"GET": vhosts.search},
+    "vhosts/*": _object(vhosts.describe, vhosts.put, vhosts.delete),
+    "vhosts/*/permissions": {"GET": users.search_permissions},
+    "vhosts/*/connections": {"GET": connections.search},
+    "vhosts/*/channels": {"GET": connections.search_channels},
+    "users": {"GET": users.search},
+    "users/without-permissions": {"GET": users.without_permissions},
+    "users/bulk-delete": {"POST": users.delete_several},
+    "users/*": _object(users.describe, users.put, users.delete),
+    "users/*/permissions": {"GET": users.permissions_of_user},
+    "permissions": {"GET": users.search_permissions},
+    "permissions/*/*": _object(users.describe_permission, users.put_permission, users.delete_permission),
+    "queues/detailed": {"GET": queues.search},
+    **_lists("queues", queues.search),
+    "queues/*/*": _object(queues.describe, queues.put, queues.delete),
+    "queues/*/*/contents": {"DELETE": queues.purge},
+    "queues/*/*/get": {"POST": messages.get},
+    "queues/*/*/bindings": {"GET": partial(exchanges.bindings_to, to="queue")},
+    **_lists("exchanges", exchanges.search),
+    "exchanges/*/*": _object(exchanges.describe, exchanges.put, exchanges.delete),
+    "exchanges/*/*/publish": {"POST": messages.publish},
+    "exchanges/*/*/bindings/source": {"GET": exchanges.search_bindings},
+    "exchanges/*/*/bindings/destination": {"GET": partial(exchanges.bindings_to, to="exchange")},
+    **_lists("bindings", exchanges.search_bindings),
+    **_bindings("q", "queue"),
+    **_bindings("e", "exchange"),
+    "connections": {"GET": connections.search},
+    "connections/*": {"GET": connections.describe, "DELETE": connections.close},
+    "connections/username/*": {"GET": connections.of_user, "DELETE": connections.close_of_user},
+    "connections/*/channels": {"GET": connections.channels_of_connection},
+    "channels": {"GET": connections.search_channels},
+    "channels/*": {"GET": connections.describe_channel},
+    **_lists("consumers", connections.search_consumers),
+    **_lists("policies", partial(policies.search, operator=False)),
+    "policies/*/*": _object(policies.describe, policies.put, policies.delete, operator=False),
+    **_lists("operator-policies", partial(policies.search, operator=True)),
+    "operator-policies/*/*": _object(policies.describe, policies.put, policies.delete, operator=True),
+    **_lists("parameters", policies.parameters),
+    "parameters/*/*": {"GET": policies.parameters},
+    "aliveness-test/*": {"GET": health.aliveness},
+    "healthchecks/node": {"GET": health.ready},
+    **{f"health/checks/{path}": {"GET": check} for path, check in health.CHECKS.items()},
+    **_lists("vhost-limits", _none),
+    **_lists("user-limits", _none),
+    **{
+        name: {"GET": _none}
+        for name in ("global-parameters", "feature-flags", "deprecated-features", "extensions")
+    },
+    **{f"{owner}topic-permissions": {"GET": _none} for owner in ("", "users/*/", "vhosts/*/")},
+}
+UNSUPPORTED = {
+    "federation": "federation",
+    "shovel": "shovels; run them on RabbitMQ, with Plait as the source or destination",
+    "stream": "RabbitMQ's stream protocol; consume streams through AMQP 0-9-1",
+    "mqtt": "MQTT",
+    "stomp": "STOMP",
+    "amqp10": "AMQP 1.0",
+    "topic-permissions": "topic permissions",
+    "vhost-limits": "limits per virtual host",
+    "user-limits": "limits per user",
+    "global-parameters": "global parameters",
+}
+"""What Plait lacks, by how the name of the endpoint or of the parameter's component begins."""
+_PARTS = [(route.split("/"), handlers) for route, handlers in ROUTES.items()]
+
+
+def find_route(method: str, path: str) -> tuple[Handler, list[str]]:
+    """Return the handler and the names in the path, which follows /api/. Raises ApiError or UnicodeError."""
+    segments = path.removesuffix("/").split("/")
+    if segments[0] == "exchanges" and segments[2:3] == [""]:  # some tools name the default exchange this way
+        segments[2] = exchanges.DEFAULT_ALIAS
+    for parts, handlers in _PARTS:
+        if len(parts) == len(segments) and all(
+            each and part in ("*", each) for part, each in zip(parts, segments, strict=True)
+        ):
+            if handler := handlers.get("GET" if method == "HEAD" else method):
+                pairs = zip(parts, segments, strict=True)
+                return handler, [unquote(each, errors="strict") for part, each in pairs if part == "*"]
+            allowed = ", ".join(handlers)
+            raise ApiError(
+                405, "method_not_allowed", f"{method} is not allowed: use {allowed}", f"Allow: {allowed}\r\n"
+            )
+    name = segments[1] if segments[0] == "parameters" else "amqp10" if segments[-1] == "sessions" else segments[0]
+    for prefix, feature in UNSUPPORTED.items():
+        if name.startswith(prefix):
+            status, error = (400, "bad_request") if method == "PUT" else (404, "Object Not Found")
+            raise ApiError(status, error, f"Plait does not support {feature}")
+    raise not_found()
+
+
+def translate(error: AmqpError | PlaitError) -> ApiError:
+    """Choose RabbitMQ's status. It has none for a temporary failure, which gets 503."""
+    if isinstance(error, AmqpError):
+        if error.code == Code.ACCESS_REFUSED:
+            return not_authorised(error.reason)
+        status, name = (404, "not_found") if error.code == Code.NOT_FOUND else (400, "bad_request")
+        return ApiError(status, name, error.reason)
+    if isinstance(error, errors.AuthenticationFailed | errors.PermissionDenied):
+        return not_authorised(error.message)
+    if isinstance(error, errors.NotFound):
+        return ApiError(404, "not_found", error.message)
+    if isinstance(error, errors.InternalError | errors.StorageDamaged):
+        return ApiError(500, "internal_server_error", error.message)
+    is_temporary = error.retriable or isinstance(error, errors.OutcomeUnknown | errors.StorageFull)
+    return (
+        ApiError(503, error.code, error.message) if is_temporary else ApiError(400, "bad_request", error.message)
+    )
