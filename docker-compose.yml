@@ -7,6 +7,7 @@
 # Clients inside the Compose network use node1:4150, node2:4250 or node3:4350. They cannot reach the advertised
 # addresses, so they stay on one node, which forwards their requests.
 # RabbitMQ clients use 127.0.0.1:5672, :5772 or :5872 on the host, and port 5672 of any node inside the network.
+# RabbitMQ's management API is on 127.0.0.1:15672, :15772 or :15872, and on port 15672 inside the network.
 # Kafka clients use 127.0.0.1:9092, :9192 or :9292 on the host, and port 19092 of any node inside the network.
 # SQS and SNS clients use 127.0.0.1:9324, :9424 or :9524 on the host, and port 9324 of any node inside the network.
 # Redis clients use 127.0.0.1:6379, :6479 or :6579 on the host, and port 6379 of any node inside the network.
@@ -46,6 +47,8 @@ x-settings: &settings
   PLAIT_KAFKA_INTERNAL: 0.0.0.0:19092
   PLAIT_SQS: 0.0.0.0:9324
   PLAIT_REDIS: 0.0.0.0:6379
+  PLAIT_RABBITMQ_API: 0.0.0.0:15672
+  PLAIT_HTTP_HOSTS: node1,node2,node3
   PLAIT_HTTP: 0.0.0.0:4152
   PLAIT_INSECURE: "true"
 
@@ -65,6 +68,7 @@ services:
       - "127.0.0.1:${NODE1_KAFKA_PORT:-9092}:9092"
       - "127.0.0.1:${NODE1_SQS_PORT:-9324}:9324"
       - "127.0.0.1:${NODE1_REDIS_PORT:-6379}:6379"
+      - "127.0.0.1:${NODE1_RABBITMQ_API_PORT:-15672}:15672"
     volumes: ["node1:/data"]
 
   node2:
@@ -82,6 +86,7 @@ services:
       - "127.0.0.1:${NODE2_KAFKA_PORT:-9192}:9092"
       - "127.0.0.1:${NODE2_SQS_PORT:-9424}:9324"
       - "127.0.0.1:${NODE2_REDIS_PORT:-6479}:6379"
+      - "127.0.0.1:${NODE2_RABBITMQ_API_PORT:-15772}:15672"
     volumes: ["node2:/data"]
 
   node3:
@@ -99,6 +104,7 @@ services:
       - "127.0.0.1:${NODE3_KAFKA_PORT:-9292}:9092"
       - "127.0.0.1:${NODE3_SQS_PORT:-9524}:9324"
       - "127.0.0.1:${NODE3_REDIS_PORT:-6579}:6379"
+      - "127.0.0.1:${NODE3_RABBITMQ_API_PORT:-15872}:15672"
     volumes: ["node3:/data"]
 
 volumes:

@@ -60,6 +60,7 @@ class BrokerProcess:
         kafka: str = "",
         sqs: str = "",
         redis: str = "",
+        rabbitmq_api: str = "",
     ) -> None:
         self.process = process
         self.address = address
@@ -68,6 +69,7 @@ class BrokerProcess:
         self.kafka_address = kafka
         self.sqs_address = sqs
         self.redis_address = redis
+        self.rabbitmq_api_address = rabbitmq_api
         self._log = log
 
     def assert_runs(self) -> None:
@@ -80,7 +82,14 @@ class PlaitBroker:
     """The value of the `plait_broker` fixture: a broker address and an empty namespace."""
 
     def __init__(
-        self, address: str, namespace: str, amqp: str = "", kafka: str = "", sqs: str = "", redis: str = ""
+        self,
+        address: str,
+        namespace: str,
+        amqp: str = "",
+        kafka: str = "",
+        sqs: str = "",
+        redis: str = "",
+        rabbitmq_api: str = "",
     ) -> None:
         self.address = address
         """The native protocol's address, as "host:port"."""
@@ -88,6 +97,7 @@ class PlaitBroker:
         """This test's private namespace. Its topics and queues are deleted after the test."""
         self.amqp_url = f"amqp://guest:guest@{amqp}/{namespace}"
         """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
+        self.rabbitmq_api_url = f"http://guest:guest@{rabbitmq_api}/api/"
         self._kafka_address = kafka
         self._sqs_address = sqs
         self._redis_address = redis
@@ -152,7 +162,7 @@ def plait_broker(plait_broker_process: BrokerProcess) -> Iterator[PlaitBroker]:
     namespace = f"test-{os.urandom(6).hex()}"
     process = plait_broker_process
     gateways = process.amqp_address, process.kafka_address, process.sqs_address, process.redis_address
-    yield (broker := PlaitBroker(plait_broker_process.address, namespace, *gateways))
+    yield (broker := PlaitBroker(plait_broker_process.address, namespace, *gateways, process.rabbitmq_api_address))
     plait_broker_process.assert_runs()
     _clean_up(plait_broker_process.address, namespace)
     if broker._used_redis:
@@ -174,6 +184,7 @@ def _start(folder: Path) -> BrokerProcess:
     options = ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready)]
     options += ["--amqp", "127.0.0.1:0", "--max-record-bytes", "1MiB"]  # AMQP would raise the default
     options += ["--kafka", "127.0.0.1:0", "--sqs", "127.0.0.1:0", "--redis", "127.0.0.1:0"]
+    options += ["--rabbitmq-api", "127.0.0.1:0"]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *options],
@@ -190,7 +201,7 @@ def _start(folder: Path) -> BrokerProcess:
             raise RuntimeError(f"the broker for the tests did not start (code {code}):\n{_tail(log)}")
         time.sleep(READY_POLL_S)
     addresses = json.loads(ready.read_text())
-    gateways = (addresses[name] for name in ("amqp", "kafka", "sqs", "redis"))
+    gateways = (addresses[name] for name in ("amqp", "kafka", "sqs", "redis", "rabbitmq_api"))
     return BrokerProcess(process, addresses["native"], log, *gateways)
 
 

@@ -36,6 +36,7 @@ spec:
     - {name: kafka, port: 9092, targetPort: kafka}
     - {name: sqs, port: 9324, targetPort: sqs}
     - {name: redis, port: 6379, targetPort: redis}
+    - {name: rabbitmq-api, port: 15672, targetPort: rabbitmq-api}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -64,6 +65,7 @@ spec:
         - {protocol: TCP, port: kafka}
         - {protocol: TCP, port: sqs}
         - {protocol: TCP, port: redis}
+        - {protocol: TCP, port: rabbitmq-api}
         - {protocol: TCP, port: http}
         # The shards' own native and Kafka ports
         - {protocol: TCP, port: 5150, endPort: 5213}
@@ -125,6 +127,8 @@ spec:
             - --advertise-kafka=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:9092
             - --sqs=0.0.0.0:9324
             - --redis=0.0.0.0:6379
+            - --rabbitmq-api=0.0.0.0:15672
+            - --http-hosts=plait,plait.$(POD_NAMESPACE),plait.$(POD_NAMESPACE).svc,plait.$(POD_NAMESPACE).svc.cluster.local
             - --http=0.0.0.0:4152
             # These three bootstrap the cluster; additional replicas and replacements join it
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
@@ -146,6 +150,7 @@ spec:
             - {name: kafka, containerPort: 9092}
             - {name: sqs, containerPort: 9324}
             - {name: redis, containerPort: 6379}
+            - {name: rabbitmq-api, containerPort: 15672}
             - {name: peer, containerPort: 4151}
             - {name: http, containerPort: 4152}
           startupProbe:

@@ -41,6 +41,7 @@ def test_each_node_is_an_initial_member_at_its_advertised_address(number: int, n
         f"127.0.0.1:${{NODE{number}_KAFKA_PORT:-{8992 + 100 * number}}}:9092",
         f"127.0.0.1:${{NODE{number}_SQS_PORT:-{9224 + 100 * number}}}:9324",
         f"127.0.0.1:${{NODE{number}_REDIS_PORT:-{6279 + 100 * number}}}:6379",
+        f"127.0.0.1:${{NODE{number}_RABBITMQ_API_PORT:-{15572 + 100 * number}}}:15672",
     ]
     assert variables(node)["PLAIT_REDIS"] == "0.0.0.0:6379"
     assert variables(node)["PLAIT_SQS"] == "0.0.0.0:9324"

@@ -78,7 +78,7 @@ def test_initial_pods_bootstrap_and_later_pods_join() -> None:
 
 def test_listener_service_and_probe_ports_match() -> None:
     ports = {port["name"]: port["containerPort"] for port in CONTAINER["ports"]}
-    gateways = {"amqp": 5672, "kafka": 9092, "sqs": 9324, "redis": 6379}
+    gateways = {"amqp": 5672, "kafka": 9092, "sqs": 9324, "redis": 6379, "rabbitmq-api": 15672}
     assert ports == gateways | {"native": 4150, "peer": 4151, "http": 4152}
     told = dict(argument.removeprefix("--").split("=", 1) for argument in CONTAINER["args"] if "=" in argument)
     for name, port in ports.items():
@@ -107,7 +107,7 @@ def test_peer_port_is_restricted_to_cluster_pods() -> None:
     anyone, nodes = named("NetworkPolicy")["spec"]["ingress"]
     offset, last = Settings().shard_port_offset, SHARDS_MAX - 1
     clients, peers = ([(port["port"], port.get("endPort")) for port in rule["ports"]] for rule in (anyone, nodes))
-    named_ports = [(name, None) for name in ("native", "amqp", "kafka", "sqs", "redis", "http")]
+    named_ports = [(name, None) for name in ("native", "amqp", "kafka", "sqs", "redis", "rabbitmq-api", "http")]
     assert clients == [*named_ports, *((port + offset, port + offset + last) for port in (4150, 9092))]
     assert peers == [("peer", None), (4151 + 2 * offset + 1, 4151 + 2 * offset + last)]
     assert nodes["from"] == [{"podSelector": {"matchLabels": LABELS}}]
