@@ -46,8 +46,9 @@ ENV PATH=/opt/plait/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# clients, other nodes, health and metrics, AMQP clients, Kafka clients, SQS and SNS clients, Redis clients
-EXPOSE 4150 4151 4152 5672 9092 9324 6379
+# clients, other nodes, health and metrics, AMQP clients, Kafka clients, SQS and SNS clients, Redis clients,
+# RabbitMQ's management API
+EXPOSE 4150 4151 4152 5672 9092 9324 6379 15672
 HEALTHCHECK --interval=5s --timeout=4s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:4152/healthz', timeout=3)"]
 ENTRYPOINT ["plait", "serve"]

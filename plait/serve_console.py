@@ -46,12 +46,13 @@ def rabbitmq_api(
     limits: ListenerLimits,
     others: list[Listener],
 ) -> Listener:
-    from gateways.amqp.management.server import ManagementGateway, Surroundings
+    from gateways.amqp.management.call import Surroundings
+    from gateways.amqp.management.server import ManagementGateway
 
     host = address[0]
     # Its address is checked at startup like that of a client protocol.
     policy = ConsolePolicy("on", is_loopback(host, resolve_host), True, http_hosts(settings, host))
-    around = Surroundings(broker, health, others, tls.client_expiry_s)
+    around = Surroundings(broker, health, others, limits.connections_max, tls.client_expiry_s)
     return ManagementGateway(tls.for_clients("rabbitmq_api"), around, *address, limits, policy)
 
 

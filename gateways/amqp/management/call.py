@@ -2,23 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
 from cluster.auth.principal import Principal
+from gateways.amqp.management.rates import Rates
 from gateways.amqp.scope import Scope
 from gateways.common.http.messages import HttpRequest
-from node.broker import BrokerSession
+from gateways.common.listener import Listener
+from node.broker import Broker, BrokerSession
+from node.monitoring.health import Health
 from plait.wire.errors import BadRequest, NameInvalid
-
-if TYPE_CHECKING:
-    from gateways.amqp.management.server import ManagementGateway
+from replication.runtime.environment import Environment
 
 T = TypeVar("T")
 Json = dict[str, Any]
 ROOT = "/"
+
+
+class Surroundings(msgspec.Struct, frozen=True):
+    """What the API reports on."""
+
+    broker: Broker
+    health: Health
+    listeners: Sequence[Listener]
+    connections_max: int
+    certificate_expiry_s: Callable[[], float | None]
 
 
 class ApiError(Exception):
@@ -59,10 +71,18 @@ class Call:
     """One authenticated request. Call `close` after it."""
 
     def __init__(
-        self, gateway: ManagementGateway, http: HttpRequest, principal: Principal, user: str, query: dict[str, str]
+        self,
+        env: Environment,
+        around: Surroundings,
+        rates: Rates,
+        http: HttpRequest,
+        principal: Principal,
+        user: str,
+        query: dict[str, str],
     ) -> None:
-        self.gateway = gateway
-        self.env = gateway.env
+        self.env = env
+        self.around = around
+        self.rates = rates
         self.http = http
         self.user = user
         """The name that the client gave, even if authentication is off."""
@@ -116,7 +136,7 @@ class Call:
 
     async def vhost_exists(self, vhost: str) -> bool:
         """Only a missing one needs a quorum."""
-        namespace, access = vhost.removeprefix(ROOT), self.gateway.around.broker.access
+        namespace, access = vhost.removeprefix(ROOT), self.around.broker.access
         if namespace and not access.is_registered(namespace):
             await self.cluster.topology.refresh().wait()
         return vhost == ROOT or access.is_registered(namespace)
@@ -149,13 +169,13 @@ class Call:
 
     @property
     def _is_open_broker(self) -> bool:
-        return not self.gateway.around.broker.auth.required
+        return not self.around.broker.auth.required
 
     def _may_open(self, namespace: str) -> bool:
-        return self.gateway.around.broker.access.is_member(self._principal.user, namespace)
+        return self.around.broker.access.is_member(self._principal.user, namespace)
 
     def _open(self, namespace: str, qualified_names: bool = False) -> BrokerSession:
-        broker = self.gateway.around.broker
+        broker = self.around.broker
         session = BrokerSession(
             broker, self._principal, namespace, qualified_names=qualified_names, monitoring=True
         )

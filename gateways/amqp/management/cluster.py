@@ -18,7 +18,7 @@ VERSIONS = {"rabbitmq_version": API_VERSION, "product_name": "Plait", "product_v
 
 async def overview(call: Call) -> Json:
     """Sum what the user may see."""
-    figures, visible = await call.gateway.rates.figures(), await queues.find_all(call, None)
+    figures, visible = await call.rates.figures(), await queues.find_all(call, None)
     found = [figures.get(each.key) for each in visible]
     messages, stats = queues.totals(found)
     connected = await connections.find_all(call)
@@ -45,9 +45,9 @@ async def overview(call: Call) -> Json:
 
 def listeners(call: Call) -> list[Json]:
     """List this node's AMQP and management listeners, with RabbitMQ's names for their protocols."""
-    around, node = call.gateway.around, call.node_names[call.cluster.topology.node_id]
+    around, node = call.around, call.node_names[call.cluster.topology.node_id]
     tls = around.certificate_expiry_s() is not None
-    protocols = {"amqp": "amqp/ssl" if tls else "amqp", call.gateway.protocol: "https" if tls else "http"}
+    protocols = {"amqp": "amqp/ssl" if tls else "amqp", "rabbitmq_api": "https" if tls else "http"}
     return [
         {
             "node": node,

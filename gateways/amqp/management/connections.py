@@ -115,7 +115,7 @@ def _row(call: Call, connection: ConnectionDetails) -> Json:
         "vhost": info.namespace or ROOT,
         "type": "network",
         "protocol": "AMQP 0-9-1",
-        "ssl": call.gateway.around.certificate_expiry_s() is not None,
+        "ssl": call.around.certificate_expiry_s() is not None,
         "channels": len(connection.details["channels"]),
         "connected_at": info.connected_ms,
         "recv_oct": info.bytes_received,

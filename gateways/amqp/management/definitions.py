@@ -18,9 +18,9 @@ from gateways.amqp.management.call import ROOT, ApiError, Call, Json
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo
 from node.monitoring.totals import in_slices
+from plait.rabbitmq_definitions import Binding, InHost, Parameter, Permission, Resource, parse_definitions
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.requests.exchanges import PREDECLARED
-from plait.wire.rabbitmq_definitions import Binding, InHost, Parameter, Permission, Resource, parse_definitions
 
 T = TypeVar("T")
 H = TypeVar("H", bound=InHost)

@@ -18,9 +18,9 @@ from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
 from node.monitoring.totals import in_slices
+from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import NotFound
 from plait.wire.native.requests.exchanges import POLICY_ALTERNATE_EXCHANGE
-from plait.wire.rabbitmq_definitions import Resource
 
 DEFAULT_ALIAS = "amq.default"
 """The default exchange's name in a URL."""

@@ -24,7 +24,7 @@ def _result(reason: str, **details: object) -> Status:
 
 async def ready(call: Call) -> Status:
     """The same as /readyz."""
-    return _result("; ".join((await call.gateway.around.health.of_host())[1]))
+    return _result("; ".join((await call.around.health.of_host())[1]))
 
 
 async def aliveness(call: Call, vhost: str) -> Status:
@@ -33,7 +33,7 @@ async def aliveness(call: Call, vhost: str) -> Status:
 
 
 async def _alarms(call: Call, *, local: bool) -> Status:
-    status = await call.gateway.around.broker.cluster.status().wait()
+    status = await call.around.broker.cluster.status().wait()
     alarms = [
         {"node": call.node_names.get(each.node), "resource": resource}
         for each in status.nodes
@@ -45,7 +45,7 @@ async def _alarms(call: Call, *, local: bool) -> Status:
 
 async def _quorum_critical(call: Call) -> Status:
     """Fail if stopping this host would leave a replicated partition without a majority."""
-    broker, hosts = call.gateway.around.broker, call.cluster.topology.hosts()
+    broker, hosts = call.around.broker, call.cluster.topology.hosts()
     topology, own = broker.topology, hosts[broker.node_id]
 
     def is_critical(group: int) -> bool:
@@ -63,7 +63,7 @@ async def _quorum_critical(call: Call) -> Status:
 async def _port(call: Call, port: str) -> Status:
     if not port.isascii() or not port.isdigit() or len(port) > 5:
         raise BadRequest(f"a port must be a number, got {port!r:.60}")
-    ports = [each.address[1] for each in call.gateway.around.listeners]
+    ports = [each.address[1] for each in call.around.listeners]
     if int(port) in ports:
         return Status(200, {"status": "ok", "port": int(port)})
     return _result("No active listener", missing=int(port), ports=ports)
@@ -80,16 +80,15 @@ async def _protocol(call: Call, names: str) -> Status:
 async def _certificate(call: Call, within: str, unit: str) -> Status:
     if unit not in _UNIT_DAYS or not (within.isascii() and within.isdigit() and len(within) < 10):
         raise BadRequest(f"give a number and one of {', '.join(_UNIT_DAYS)}, got {within!r:.60} and {unit!r:.60}")
-    expiry_s = call.gateway.around.certificate_expiry_s()
+    expiry_s = call.around.certificate_expiry_s()
     until_s = call.env.clock.wall_ms() / 1_000 + int(within) * _UNIT_DAYS[unit] * 86_400
     return _result("Certificates expiring" if expiry_s is not None and expiry_s <= until_s else "")
 
 
 async def _below_connection_limit(call: Call) -> Status:
-    gateway = call.gateway
     connections, limit = (
-        sum(each.counters.connections_now for each in gateway.siblings),
-        gateway.limits.connections_max,
+        sum(each.counters.connections_now for each in call.around.listeners),
+        call.around.connections_max,
     )
     return _result("node connection limit is reached" if connections >= limit else "", limit=limit)
 

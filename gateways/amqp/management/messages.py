@@ -65,7 +65,7 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
         raise BadRequest("the payload is not valid base64") from None
     message = read_incoming(_encode_properties(request.properties))
     if message.user_id is not None:
-        check_user(message.user_id, call.user, call.gateway.around.broker)
+        check_user(message.user_id, call.user, call.around.broker)
     routed = scope.broker.exchanges.publish(
         real_name(exchange), request.routing_key, body, message.headers, scope.client, more_keys=message.more_keys
     )

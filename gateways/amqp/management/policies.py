@@ -6,7 +6,7 @@ from gateways.amqp.management.call import Call, Json, Status, not_found, one, st
 from gateways.amqp.management.listing import listing
 from gateways.amqp.scope import Scope
 from node.broker import Policy
-from plait.wire import rabbitmq_definitions as definitions
+from plait.rabbitmq_definitions import Policy as PolicyDefinition
 
 OPERATOR_COMPONENT = "operator_policy"
 
@@ -29,11 +29,11 @@ async def describe(call: Call, vhost: str, name: str, *, operator: bool) -> Json
 
 
 async def put(call: Call, vhost: str, name: str, *, operator: bool) -> Status:
-    scope, policy = await call.scope(vhost), call.body(definitions.Policy, name=name)
+    scope, policy = await call.scope(vhost), call.body(PolicyDefinition, name=name)
     return stored(await store(scope, policy, policy.definition, operator))
 
 
-async def store(scope: Scope, policy: definitions.Policy, definition: Json, operator: bool) -> bool:
+async def store(scope: Scope, policy: PolicyDefinition, definition: Json, operator: bool) -> bool:
     """Return whether the policy is new."""
     wanted = Policy(policy.name, policy.pattern, policy.apply_to, policy.priority, definition, operator)
     return await scope.broker.policies.put(wanted).wait()

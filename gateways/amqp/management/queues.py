@@ -17,9 +17,9 @@ from gateways.amqp.queues import delete_queue, find_or_create, purge_queue
 from gateways.amqp.scope import Scope
 from node.broker import TopicView
 from node.monitoring.totals import in_slices
+from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.queue_arguments import declared_arguments
-from plait.wire.rabbitmq_definitions import Resource
 
 CURRENT_S = 1.0
 """How long the page of one queue waits for current counts, before it uses those of the overview."""
@@ -53,7 +53,7 @@ async def find_all(call: Call, vhost: str | None) -> list[Queue]:
 async def search(call: Call, vhost: str | None = None) -> object:
     found = await find_all(call, vhost)
     is_bare = call.flag("disable_stats") and not call.flag("enable_queue_totals")
-    figures = None if is_bare else await call.gateway.rates.figures()
+    figures = None if is_bare else await call.rates.figures()
     return await lazy_listing(call, found, lambda each: each.name, lambda each: _row(call, each, figures))
 
 
@@ -66,7 +66,7 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
     if view is None:
         raise not_found()
     queue = Queue(vhost, name, scope.broker.names.qualify(name), view)
-    row = _row(call, queue, await call.gateway.rates.figures())
+    row = _row(call, queue, await call.rates.figures())
     if view.kind == "queue" and not row["exclusive"] and scope.broker.topology.rights(name):
         with suppress(PlaitError), trio.move_on_after(CURRENT_S):
             if status := await scope.broker.declared.status(name, scope.client).wait():
@@ -139,7 +139,7 @@ def _row(call: Call, queue: Queue, figures: dict[str, Figures] | None) -> Json:
     }
     found = figures.get(queue.key) if figures else None
     if found is None:
-        is_down = figures is not None and queue.key in call.gateway.rates.unavailable
+        is_down = figures is not None and queue.key in call.rates.unavailable
         return row | {"state": "down"} if is_down else row
     replicas = call.cluster.topology.replicas(queue.view, 0)
     names = call.node_names

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from urllib.parse import parse_qsl
 
 import trio
-from msgspec import Struct
 
 from gateways.amqp.errors import AmqpError
-from gateways.amqp.management.call import ApiError, Call, Status
+from gateways.amqp.management.call import ApiError, Call, Status, Surroundings
 from gateways.amqp.management.rates import Rates
 from gateways.common.http.logins import basic_credentials, check_basic
 from gateways.common.http.messages import Headers, HttpRequest, HttpResponse, split_target
@@ -18,9 +16,7 @@ from gateways.common.http.policy import ConsolePolicy, check_origin
 from gateways.common.http.responses import Refusal, json_response, response
 from gateways.common.http.server import HttpListener
 from gateways.common.limits import ListenerLimits
-from gateways.common.listener import Listener
-from node.broker import ANONYMOUS, Broker
-from node.monitoring.health import Health
+from node.broker import ANONYMOUS
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
 from replication.runtime.environment import Environment
 
@@ -31,15 +27,6 @@ READS_MAX = 8
 """Lists and details that are built at a time. Others wait, which bounds the memory for large ones."""
 UNQUEUED = ("health/", "healthchecks/", "aliveness-test/")
 CHALLENGE = 'WWW-Authenticate: Basic realm="RabbitMQ Management"\r\n'
-
-
-class Surroundings(Struct, frozen=True):
-    """What the API reports on."""
-
-    broker: Broker
-    health: Health
-    listeners: Sequence[Listener]
-    certificate_expiry_s: Callable[[], float | None]
 
 
 class ManagementGateway(HttpListener):
@@ -129,7 +116,7 @@ class ManagementGateway(HttpListener):
         else:
             with suppress(AuthenticationFailed):
                 user = basic_credentials(request)[0]
-        return Call(self, request, principal, user, parameters)
+        return Call(self.env, self.around, self.rates, request, principal, user, parameters)
 
 
 def _response(result: object) -> HttpResponse:

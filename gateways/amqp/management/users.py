@@ -12,8 +12,8 @@ from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, o
 from gateways.amqp.management.listing import listing
 from node.broker import Grant
 from node.broker.auth.permissions import UserPermissions
+from plait.rabbitmq_definitions import Permission, User, searched_expression
 from plait.wire.errors import BadRequest, NotFound
-from plait.wire.rabbitmq_definitions import Permission, User, searched_expression
 
 
 class Expressions(Struct):
@@ -27,7 +27,7 @@ class Names(Struct):
 
 
 async def whoami(call: Call) -> Json:
-    access = call.gateway.around.broker.access
+    access = call.around.broker.access
     found = access.catalogue.definitions.users.get(call.user) if access.enforced() else None
     return {"name": call.user, "tags": list(found.tags) if found else [ADMINISTRATOR]}
 

@@ -8,8 +8,8 @@ from gateways.amqp.management import connections, queues
 from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, stored
 from gateways.amqp.management.listing import listing, selector
 from gateways.amqp.management.rates import Figures
+from plait.rabbitmq_definitions import VirtualHost
 from plait.wire.errors import BadRequest
-from plait.wire.rabbitmq_definitions import VirtualHost
 from replication.runtime.promise import all_of
 
 DELETED_TOGETHER = 100
@@ -60,7 +60,7 @@ async def _require(call: Call, name: str) -> None:
 
 
 async def _rows(call: Call, names: list[str], only: str | None) -> list[Json]:
-    figures = await call.gateway.rates.figures()
+    figures = await call.rates.figures()
     by_host: defaultdict[str, list[Figures | None]] = defaultdict(list)
     for queue in await queues.find_all(call, only):
         by_host[queue.vhost].append(figures.get(queue.key))

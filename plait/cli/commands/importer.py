@@ -15,7 +15,7 @@ from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import CLIENT_NAME, usage_error, with_client
 from plait.cli.rabbitmq.importer import Importer
 from plait.config import exit_codes
-from plait.wire.rabbitmq_definitions import parse_definitions
+from plait.rabbitmq_definitions import parse_definitions
 
 app = App(name="import", help="Import another broker's definitions.")
 

@@ -11,11 +11,11 @@ import msgspec
 from plait import Client, Exchange, PlaitError, connect
 from plait.cli.rabbitmq.users import import_user
 from plait.client.exchange import ExchangeType
+from plait.rabbitmq_definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table
 from plait.wire.errors import AuthenticationFailed, Closed, NameInvalid, NotFound
 from plait.wire.names import ESCAPE, collides
 from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.queue_arguments import ARGUMENTS, parse_declaration
-from plait.wire.rabbitmq_definitions import Binding, Definitions, InHost, Permission, Policy, Resource, Table
 
 T = TypeVar("T", bound=InHost)
 KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from plait import BadRequest, Client
+from plait.rabbitmq_definitions import User
 from plait.wire.passwords import import_hash
-from plait.wire.rabbitmq_definitions import User
 
 
 async def import_user(admin: Client, user: User, exists: bool) -> list[str]:

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import replace
+from urllib.parse import quote
 
 import pika
 import pytest
 
+from tests.chaos.boxes import reserve_port
 from tests.integration.amqp.broker import running_broker
 from tests.integration.amqp.management_scenarios import PEEK, SCENARIOS, TAKE, Api
 from tests.integration.auth.logins import ADMIN, password_flags
@@ -145,6 +149,37 @@ def test_connections_of_every_shard_are_listed_and_closed(tmp_path):
         for connection in connections:
             with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
                 connection.sleep(30)
+
+
+def test_a_cluster_is_reported_while_its_nodes_fail(tmp_path):
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        peers = [f"127.0.0.1:{stack.enter_context(reserve_port()).getsockname()[1]}" for _ in range(3)]
+
+        def start(peer):
+            (folder := tmp_path / peer.replace(":", "-")).mkdir()
+            return stack.enter_context(
+                running_broker(folder, *FLAGS, "--peer", peer, "--initial", ",".join(peers))
+            )
+
+        brokers = list(pool.map(start, peers))
+        first, second, _ = map(api_of, brokers)
+        first.until("nodes", [{"running": True}] * 3)
+        first(201, "PUT queues/$/a", {})
+        second.publish("a", "x", expected={"routed": True})
+        first.until("queues", [{"messages": 1, "online": [str] * 3}])
+        first(200, "GET health/checks/node-is-quorum-critical")
+        connection = second.connect()
+        (found,) = first(200, "GET connections", None, [{"node": second(200, "GET overview")["node"]}])
+        first(204, f"DELETE connections/{quote(found['name'])}")
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+            connection.sleep(30)
+        brokers[2].process.kill()
+        first.until("health/checks/node-is-quorum-critical", {"status": "failed", "queues": [{"name": "a"}]})
+        first.until("queues", [{"messages": 1, "online": [str] * 2}])
+        first(200, "GET nodes", None, [{"running": True}, {"running": True}, {"running": False}])
+        brokers[1].process.kill()
+        assert "messages" not in first.until("queues", [{"state": "down"}])[0]
+        first(503, "GET aliveness-test/$")
 
 
 def test_a_full_disk_raises_the_alarm(tmp_path):

@@ -157,6 +157,7 @@ REQUESTS = [
     (Commit(6, "s", "t", [(0, 5)], 9), "86 1818 06 6173 6174 81 820005 09"),
     (MemberCommit(7, "s", "m", 4, "t", [(0, 5)], 9), "88 182b 07 6173 616d 04 6174 81 820005 09"),
     (users.Authenticate(1, "c"), "83 185a 01 6163"),
+    (users.PutUser(1, "u", "h", False, ["t"]), "86 186f 01 6175 6168 f4 81 6174"),
     (users.CreateUser(1, "u", "h", True), "85 185b 01 6175 6168 f5"),
     (users.ListUsers(1), "82 185c 01"),
     (users.SetPassword(1, "u", "h"), "84 185d 01 6175 6168"),
