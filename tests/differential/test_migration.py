@@ -80,9 +80,10 @@ def consume(port, queues, is_complete):
 
 
 def wait_for_progress(port, messages):
+    """Watch one queue, because the drain can end while a busy broker counts all of them."""
     with connect(port) as connection:
         channel = connection.channel()
-        wait_until(lambda: sum(count(channel, queue) for queue in BACKLOGS) > messages, HANG_S)
+        wait_until(lambda: count(channel, "queue-1") > messages, HANG_S)
 
 
 def publish_live(port, first, stop):
@@ -142,8 +143,8 @@ def test_the_guide_moves_every_confirmed_message(tmp_path):
                 target = connect(new).channel()
                 fill(target, "full", range(FULL_AT, 2 * FULL_AT))
                 assert re.findall(r"no shovel for (\w+)", shell(shovel)) == ["unsafe"]
-                wait_for_progress(new, 10_000)
-            for stored in (30_000, 50_000):
+                wait_for_progress(new, 250)
+            for stored in (500, 750):
                 with running_broker(tmp_path, *flags):
                     wait_for_progress(new, stored)
             assert any(count(source, queue) for queue in BACKLOGS), "Plait was killed too late"

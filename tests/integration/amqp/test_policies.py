@@ -2,6 +2,7 @@
 
 import json
 
+import pika
 import pytest
 
 from plait.cli.app import run
@@ -100,3 +101,23 @@ def test_policy_commands(broker, client, capsys):
     assert "operator policy cap" in described
     assert cli("policy", "delete", "cap")[0] == 1
     assert cli("policy", "delete", "cap", "--operator") == (0, "deleted operator policy cap\n")
+
+
+def test_a_policy_times_out_a_consumer(client, connection, channel):
+    client.set_policy("p", "^q$", {"consumer-timeout": 100})
+    channel.queue_declare("q")
+    channel.basic_publish("", "q", b"m")
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match=r"406.*timed out"):
+        list(channel.consume("q"))
+    assert wait_until(lambda: connection.channel().basic_get("q")[2]) == b"m"
+
+
+def test_a_policy_keeps_a_dead_letter_until_it_has_a_route(client, channel):
+    target = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead", "overflow": "reject-publish"}
+    client.set_policy("p", "^q$", {**target, "dead-letter-strategy": "at-least-once"})
+    channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+    channel.basic_publish("", "q", b"m")
+    channel.basic_reject(channel.basic_get("q")[0].delivery_tag, requeue=False)
+    wait_until(lambda: "dead_letters_blocked" in str(client.describe("q").details))
+    channel.queue_declare("dead")
+    assert wait_until(lambda: channel.basic_get("dead", auto_ack=True)[2]) == b"m"
