@@ -52,6 +52,10 @@ class QueueConsumer(Consumer):
         if not self._has_own_timeout:
             self.timeout_ms = _timeout_ms(attaching.result().attributes, self.timeout_ms)
 
+    @property
+    def ids(self) -> list[str]:
+        return self._attachment.consumer_ids if self._attachment is not None else []
+
     def poll(self) -> None:
         attachment = self._attachment
         if attachment is None or self._stopped:

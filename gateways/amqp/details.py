@@ -6,6 +6,7 @@ from typing import Any, cast
 
 from gateways.amqp.channel import Channel
 from gateways.amqp.confirms import PublishTracker
+from gateways.amqp.consume_queue import QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.message import plain_value
 from gateways.amqp.session import Session
@@ -57,6 +58,8 @@ def _channel(channel: Channel) -> dict[str, Any]:
 def _consumer(consumer: Consumer) -> dict[str, Any]:
     return {
         "queue": consumer.queue,
+        "key": consumer.channel.broker.names.qualify(consumer.queue),
+        "ids": consumer.ids if isinstance(consumer, QueueConsumer) else [],
         "consumer_tag": consumer.tag,
         "ack_required": not consumer.no_ack,
         "exclusive": consumer.method.exclusive,

@@ -148,6 +148,8 @@ class NodeStatus(Struct, frozen=True):
     leased_records: int | UnsetType = UNSET
     memory_bytes: int | UnsetType = UNSET
     disk_free_bytes: int | UnsetType = UNSET
+    memory_bytes_max: int | UnsetType = UNSET
+    disk_free_bytes_min: int | UnsetType = UNSET
     alarms: list[str] | UnsetType = UNSET
     """The resources for lack of which the host holds back publishes: "disk" and "memory"."""
 

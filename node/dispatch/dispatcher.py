@@ -356,6 +356,12 @@ class Dispatcher:
         consumers = pool.active() if single else pool.consumers.values()
         return all(each.paused or each.throttled or self._credit(pool, each) <= 0 for each in consumers)
 
+    def active_consumer(self, subscription: str) -> str:
+        """Return the id of the single active consumer, or "" if there is none now."""
+        pool = self._pools.get(subscription)
+        ids = (each.consumer_id for each in pool.active()) if pool is not None else ()
+        return next((name for name in ids if not is_node_owner(name)), "")
+
     def amqp_credit(self, subscription: str, *, single: bool) -> int:
         """Return how many more records a subscription's AMQP consumers can take now."""
         pool = self._pools.get(subscription)

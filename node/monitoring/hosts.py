@@ -76,6 +76,7 @@ def host_status(shards: Sequence[Node], reports: Mapping[int, dict[str, Any]]) -
     status["shards"] = [_shard_status(node, first, reports.get(node.node_id)) for node in in_order]
     if heard:
         status |= {name: sum(report[name] for report in heard) for name in SUMMED}
+        status["memory_bytes_max"] = sum(report.get("memory_bytes_max", 0) for report in heard)
         status["alarms"] = sorted({alarm for report in heard for alarm in report.get("alarms", ())})
         status["lagging"] = [lag for report in heard for lag in report["lagging"]]
         status["limits_reached"] = {name: why for each in heard for name, why in each["limits_reached"].items()}

@@ -152,6 +152,8 @@ class StatusService:
             "leased_records": partitions.leased,
             "memory_bytes": self._memory().used_bytes,
             "disk_free_bytes": self._store.metrics(now_ns).free_bytes,
+            "memory_bytes_max": self._pressure.input.memory_bytes_max,
+            "disk_free_bytes_min": self._store.low_space_bytes,
             "alarms": ["disk"] * at_least(self._pressure.storage, "low")
             + ["memory"] * (self._pressure.memory_percent >= 100),
         }

@@ -263,6 +263,10 @@ class Store:
         waiting = sum(number not in self._recovered for number in self._flusher.full)
         return "busy" if waiting > self.settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
 
+    @property
+    def low_space_bytes(self) -> int:
+        return self._space.low_bytes
+
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""
         self._space.low_bytes, self._space.critical_bytes = low_bytes, critical_bytes

@@ -100,6 +100,8 @@ def _row(call: Call, status: NodeStatus) -> Json:
         "running": status.heard,
         "being_drained": status.state == "draining",
         "mem_used": status.memory_bytes,
+        "mem_limit": status.memory_bytes_max,
+        "disk_free_limit": status.disk_free_bytes_min,
         "disk_free": status.disk_free_bytes,
         "uptime": UNSET if status.uptime_s is UNSET else 1_000 * status.uptime_s,
     }

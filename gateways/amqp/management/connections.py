@@ -57,11 +57,13 @@ async def channels_of_connection(call: Call, name: str) -> object:
 async def describe_channel(call: Call, name: str) -> Json:
     connection = await _find(call, name.rpartition(" (")[0])
     channel = one([each for each in connection.details["channels"] if _channel_name(connection, each) == name])
+    await call.rates.figures()
     consumers = [_consumer_row(call, connection, channel, each) for each in channel["consumers"]]
     return selector(call)(_channel_row(call, connection, channel) | {"consumer_details": consumers})
 
 
 async def search_consumers(call: Call, vhost: str | None = None) -> object:
+    await call.rates.figures()  # which name the single active consumers
     found = [each async for each in in_slices(call.env.clock, _consumers(await find_all(call, vhost)))]
     return await lazy_listing(
         call, found, lambda each: each[2]["consumer_tag"], lambda each: _consumer_row(call, *each)
@@ -136,7 +138,12 @@ def _channel_row(call: Call, connection: ConnectionDetails, channel: Json) -> Js
 
 
 def _consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consumer: Json) -> Json:
-    return consumer | {
+    figures = call.rates.latest.get(consumer["key"])
+    chosen = figures and figures.traffic.active_consumer
+    status = "up" if chosen is None else "single_active" if chosen in consumer["ids"] else "waiting"
+    return {name: value for name, value in consumer.items() if name not in ("key", "ids")} | {
+        "active": status != "waiting",
+        "activity_status": status,
         "queue": {"name": consumer["queue"], "vhost": connection.info.namespace or ROOT},
         "channel_details": {
             "name": _channel_name(connection, channel),

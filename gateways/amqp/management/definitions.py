@@ -18,7 +18,15 @@ from gateways.amqp.management.call import ROOT, ApiError, Call, Json
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo
 from node.monitoring.totals import in_slices
-from plait.rabbitmq_definitions import Binding, InHost, Parameter, Permission, Resource, parse_definitions
+from plait.rabbitmq_definitions import (
+    Binding,
+    Definitions,
+    InHost,
+    Parameter,
+    Permission,
+    Resource,
+    parse_definitions,
+)
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.requests.exchanges import PREDECLARED
 
@@ -74,7 +82,7 @@ async def load(call: Call, vhost: str | None = None) -> None:
     if vhost is not None:
         await call.scope(vhost)
     try:
-        found = await call.env.tasks.offload("definitions", lambda: parse_definitions(_uploaded(call)))
+        found = await call.env.tasks.offload("definitions", lambda: _parse(_uploaded(call)))
     except ValueError as error:
         raise BadRequest(f"the body cannot be imported: {error}") from None
     run = _Import(call, vhost)
@@ -169,6 +177,16 @@ async def _bind(scope: Scope, each: Binding) -> None:
     await bind(
         scope, BindingInfo(each.source, each.destination, each.destination_type, each.routing_key, each.arguments)
     )
+
+
+def _parse(data: bytes) -> Definitions:
+    """Raises ValueError."""
+    found = parse_definitions(data)
+    try:
+        msgspec.json.encode(found)
+    except (UnicodeError, RecursionError):
+        raise ValueError("it has text that is not valid Unicode, or is nested too deeply") from None
+    return found
 
 
 def _uploaded(call: Call) -> bytes:

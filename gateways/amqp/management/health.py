@@ -7,7 +7,7 @@ from functools import partial
 
 from cluster.catalogue.machine import METADATA_GROUP
 from gateways.amqp.management import cluster
-from gateways.amqp.management.call import Call, Status
+from gateways.amqp.management.call import ROOT, Call, Status
 from node.monitoring.totals import in_slices
 from plait.wire.errors import BadRequest
 
@@ -55,7 +55,10 @@ async def _quorum_critical(call: Call) -> Status:
 
     topics = in_slices(call.env.clock, broker.access.catalogue.topics())
     critical = [each.name async for each in topics if any(map(is_critical, each.groups))]
-    shown = [{"name": key} for key in critical if call.cluster.topology.listed(key)][:NAMES_SHOWN]
+    shown = [
+        {"name": name, "virtual_host": namespace or ROOT}
+        for namespace, name in map(call.cluster.names.owner, filter(call.cluster.topology.listed, critical))
+    ][:NAMES_SHOWN]
     reason = "There are queues that would lose their quorum if this node is shut down"
     return _result(reason if critical or is_critical(METADATA_GROUP) else "", queues=shown)
 

@@ -145,8 +145,8 @@ def _row(call: Call, queue: Queue, figures: dict[str, Figures] | None) -> Json:
     names = call.node_names
     return row | {
         "state": "running",
-        "node": names.get(found.leader),
-        "leader": names.get(found.leader),
+        "node": names.get(found.traffic.leader),
+        "leader": names.get(found.traffic.leader),
         "members": [names.get(node) for node in replicas],
         "online": [names.get(node) for node, is_up in replicas.items() if is_up],
         "consumers": found.row.consumers,

@@ -32,7 +32,7 @@ class Counts(NamedTuple):
 
 class Figures(NamedTuple):
     row: Destination
-    leader: int
+    traffic: Traffic
     counts: Counts
     rates: tuple[float, ...] | None
     """Per second, for as many of `counts` as can be compared with an earlier sample."""
@@ -53,7 +53,7 @@ class Rates:
         self._clock = broker.overview.clock
         self._samples: deque[_Sample] = deque(maxlen=8)
         self._overview: Overview | None = None
-        self._figures: dict[str, Figures] = {}
+        self.latest: dict[str, Figures] = {}
         self.unavailable: set[str] = set()
         """The keys of the queues and topics that have a partition without a leader."""
         self._lock = trio.Lock()
@@ -70,10 +70,10 @@ class Rates:
         async with self._lock:
             overview = await self._overviews.get().wait()
             if overview is not self._overview:
-                self._figures = await self._compare(overview)
+                self.latest = await self._compare(overview)
                 self._overview = overview
                 self.unavailable = {each.name for each in overview.destinations if each.unavailable_partitions}
-            return self._figures
+            return self.latest
 
     async def _compare(self, overview: Overview) -> dict[str, Figures]:
         sample = _Sample(self._overviews.collected_ns, {})
@@ -87,7 +87,7 @@ class Rates:
                 counts = Counts(row.published, traffic.delivered, traffic.redelivered, traffic.acked)
                 sample.counts[row.name] = traffic.term, counts
                 rates = earlier and _rates(row.name, traffic, counts, earlier, sample.time_ns)
-                figures[row.name] = Figures(row, traffic.leader, counts, rates)
+                figures[row.name] = Figures(row, traffic, counts, rates)
         while old_enough and self._samples[0] is not earlier:
             self._samples.popleft()
         self._samples.append(sample)

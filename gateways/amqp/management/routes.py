@@ -112,6 +112,7 @@ ROUTES: dict[str, Methods] = {
         name: {"GET": _none}
         for name in ("global-parameters", "feature-flags", "deprecated-features", "extensions")
     },
+    "deprecated-features/used": {"GET": _none},
     **{f"{owner}topic-permissions": {"GET": _none} for owner in ("", "users/*/", "vhosts/*/")},
 }
 UNSUPPORTED = {
@@ -149,7 +150,7 @@ def find_route(method: str, path: str) -> tuple[Handler, list[str]]:
     name = segments[1] if segments[0] == "parameters" else "amqp10" if segments[-1] == "sessions" else segments[0]
     for prefix, feature in UNSUPPORTED.items():
         if name.startswith(prefix):
-            status, error = (400, "bad_request") if method == "PUT" else (404, "Object Not Found")
+            status, error = (400, "bad_request") if method in ("PUT", "DELETE") else (404, "Object Not Found")
             raise ApiError(status, error, f"Plait does not support {feature}")
     raise not_found()
 

@@ -70,16 +70,20 @@ class ManagementGateway(HttpListener):
     async def _respond(self, request: HttpRequest, scope: trio.CancelScope) -> None:
         with scope:
             try:
-                built = _response(await self._serve_request(request))
-            except Refusal as error:
-                built = json_response(error.status, {"error": error.code, "reason": str(error)})
-            except ApiError as error:
-                built = json_response(error.status, error.body, error.headers)
+                built = await self._build_response(request)
             except Exception as error:  # a bug in a handler fails only this request
                 self.counters.internal_errors += 1
                 self._log.error("request failed", path=split_target(request.target)[0], exc_info=error)
                 built = self.refusal(500, "the broker failed on this request; its log has the details", {})
             request.respond(built)
+
+    async def _build_response(self, request: HttpRequest) -> HttpResponse:
+        try:
+            return _response(await self._serve_request(request))
+        except Refusal as error:
+            return json_response(error.status, {"error": error.code, "reason": str(error)})
+        except ApiError as error:
+            return json_response(error.status, error.body, error.headers)
 
     async def _serve_request(self, request: HttpRequest) -> object:
         from gateways.amqp.management.routes import find_route, translate

@@ -117,6 +117,8 @@ async def describe_permission(call: Call, vhost: str, user: str) -> Json:
 async def put_permission(call: Call, vhost: str, user: str) -> Status:
     call.require_administrator()
     call.body(Expressions)  # all three are required
+    if user == call.user and not call.around.broker.auth.required and await call.vhost_exists(vhost):
+        return stored(False)  # setup scripts do this for guest, who may do everything while authentication is off
     return stored(await grant(call, vhost, call.body(Permission, user=user)))
 
 

@@ -20,6 +20,7 @@ from node.partition.delivery_report import (
     report_redis_groups,
 )
 from node.replicas import Replicas
+from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.peers.peers import Peers
@@ -105,6 +106,7 @@ class LeaderReports:
                 partition.limits.codes(),
                 Traffic(
                     self._node_id,
+                    partition.dispatcher.active_consumer(QUEUE_SUBSCRIPTION) if partition.policy.single else None,
                     group.term,
                     partition.dispatcher.delivered_records,
                     partition.dispatcher.redelivered_records,

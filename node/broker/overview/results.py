@@ -86,6 +86,8 @@ class Traffic(NamedTuple):
 
     leader: int
     """The leader of the first partition."""
+    active_consumer: str | None
+    """The id of the first partition's active consumer, or "". None unless the queue allows only one."""
     term: int
     """Changes with a leader. Only counts of the same term can be compared."""
     delivered: int

@@ -70,8 +70,8 @@ def sum_traffic(reports: Reports) -> Traffic | None:
     found = [each.traffic for each in reports if each is not None and each.traffic is not None]
     if len(found) < len(reports):
         return None
-    _, *counts = map(sum, zip(*found, strict=True))
-    return Traffic(found[0].leader, *counts)
+    counts = map(sum, zip(*[each[2:] for each in found], strict=True))
+    return Traffic(found[0].leader, found[0].active_consumer, *counts)
 
 
 def group_offsets(topic: Topic, reports: Reports, group: GroupReport) -> list[GroupOffset]:

@@ -364,7 +364,13 @@ def connections_channels_and_consumers(api):
     assert found["name"] == f"127.0.0.1:{found['peer_port']} -> 127.0.0.1:{api.amqp_port}"
     opened = {"number": 1, "confirm": True, "consumer_count": 1, "prefetch_count": 1, "messages_unacknowledged": 1}
     api.until(f"connections/{name}/channels", [opened | {"connection_details": {"name": found["name"]}}])
-    consumer = {"consumer_tag": "t", "ack_required": True, "prefetch_count": 1, "queue": {"name": "a"}}
+    consumer = {
+        "consumer_tag": "t",
+        "ack_required": True,
+        "active": True,
+        "prefetch_count": 1,
+        "queue": {"name": "a"},
+    }
     api.until(f"channels/{name}%20(1)", opened | {"consumer_details": [consumer]})
     api.until("consumers/$", [consumer | {"channel_details": {"connection_name": found["name"], "user": user}}])
     counts = {"messages": 3, "messages_ready": 2, "messages_unacknowledged": 1}
@@ -380,6 +386,22 @@ def connections_channels_and_consumers(api):
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match=r"320.*CONNECTION_FORCED - enough"):
         connection.sleep(30)
     api.until("queues/$", [{"messages_ready": 3, "consumers": 0}])
+
+
+@scenario
+def one_single_active_consumer_is_active(api):
+    api(201, "PUT queues/$/a", {"durable": True, "arguments": {"x-single-active-consumer": True}})
+    with api.connect() as connection:
+        channel = connection.channel()
+        for tag in "ab":
+            channel.basic_consume("a", lambda *_: None, consumer_tag=tag)
+        active, waiting = (
+            {"active": True, "activity_status": "single_active"},
+            {"active": False, "activity_status": "waiting"},
+        )
+        api.until("consumers/$?sort=consumer_tag", [active, waiting])
+        channel.basic_cancel("a")
+        api.until("consumers/$", [active | {"consumer_tag": "b"}])
 
 
 @contextmanager
@@ -458,6 +480,8 @@ def definitions_are_exported_and_imported(api):
     assert whole["permissions"][0] in api(200, "GET definitions")["permissions"]
     api(400, "POST definitions", {"queues": [whole["queues"][0] | {"vhost": "no"}]})
     api(400, "POST definitions", "x")
+    api(400, "POST definitions/$", {"exchanges": [{"name": "i", "type": "\ud800"}]})
+    api(400, "POST definitions", {"users": [{"name": "i", "password_hash": "", "tags": ["\ud800"]}]})
 
 
 @scenario
@@ -470,7 +494,15 @@ def overview_nodes_and_health(api):
     fields = {"object_totals": totals, "queue_totals": messages, "message_stats": stats, "cluster_name": str}
     overview = api.until("overview", fields | {"rabbitmq_version": str, "management_version": str})
     assert api.amqp_port in [each["port"] for each in overview["listeners"] if each["protocol"] == "amqp"]
-    node = {"name": overview["node"], "running": True, "mem_used": int, "disk_free": int, "uptime": int}
+    node = {
+        "name": overview["node"],
+        "running": True,
+        "mem_used": int,
+        "disk_free": int,
+        "mem_limit": int,
+        "disk_free_limit": int,
+        "uptime": int,
+    }
     api.until("nodes", [node | {"mem_alarm": False, "disk_free_alarm": False}])
     api(200, f"GET nodes/{overview['node']}/memory", None, {"memory": {"total": {"rss": int}}})
     api(404, "GET nodes/no")

@@ -14,7 +14,7 @@ import pytest
 
 from tests.chaos.boxes import reserve_port
 from tests.integration.amqp.broker import running_broker
-from tests.integration.amqp.management_scenarios import PEEK, SCENARIOS, TAKE, Api
+from tests.integration.amqp.management_scenarios import EVERYTHING, PEEK, SCENARIOS, TAKE, Api
 from tests.integration.auth.logins import ADMIN, password_flags
 
 FLAGS = ("--rabbitmq-api", "127.0.0.1:0", "--http", "off")
@@ -145,6 +145,7 @@ def test_connections_of_every_shard_are_listed_and_closed(tmp_path):
         api.until("queues/$", [{"messages": 0}] * 4)
         assert len({each["node"] for each in api(200, "GET connections", None, [{"user": "guest"}] * 16)}) == 1
         api(200, "GET nodes", None, [{"running": True}])
+        api(204, "PUT permissions/%2F/guest", EVERYTHING)
         api(204, "DELETE connections/username/guest")
         for connection in connections:
             with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
