@@ -19,6 +19,7 @@ class Command(IntEnum):
     CONFIGURE = 13
     REJECT = 14
     EVICT = 15
+    SET_SIZES = 16
     PURGE = 20
     CLAIM = 21
     REDRIVE = 22

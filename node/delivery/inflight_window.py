@@ -27,7 +27,7 @@ from node.delivery.record_state import (
 )
 from node.structures.deadline_index import OFFSET_BITS, OFFSET_MASK
 from node.structures.incremental_free import Garbage
-from node.structures.ranges import Range, RangeSet, extend
+from node.structures.ranges import Range, RangeSet, extend, subtract
 from node.structures.run_map import HIGHEST_OFFSET, RunMap
 from node.structures.sorted_ints import SortedInts
 from replication.machine.interface import STEP_ITEMS, Steps, run_steps
@@ -513,6 +513,18 @@ class InflightWindow:
         """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
         if self.end < offset:
             self.enter(self.end, offset - 1, UNDELIVERED)
+
+    def set_size(self, first: int, last: int, size_bytes: int) -> None:
+        """Give a body size to the stored records in first..last that are unsettled and have none."""
+        if last >= self.end:
+            self.fill_to(last + 1)
+            self.end = last + 1
+        for low, high, state in self.states.within(first, last):
+            sizes = self.own_attributes().sizes
+            for start, stop in subtract([(low, high)], [run[:2] for run in sizes.runs.within(low, high)]):
+                sizes.add(start, stop, size_bytes)
+                if state.kind == RETURNED:
+                    self.ready_bytes += (stop - start + 1) * size_bytes
 
     def lower_end(self) -> None:
         """Move `end` back over trailing UNDELIVERED records, so that equal states have equal snapshots."""

@@ -54,6 +54,7 @@ class QueueLifecycle:
         "_deleting",
         "_drained_ms",
         "_expires_ms",
+        "_expiry_changed",
         "_has_dead_letter_queue",
         "_idle_check_in_flight",
         "_is_first_partition",
@@ -97,10 +98,14 @@ class QueueLifecycle:
         self._has_dead_letter_queue = False
         self._drained_ms = -1
         """The queue's idle-time checkpoint (`usage.counted_ms`) when it last had no pending dead letters."""
+        self._expiry_changed = False
+        """Whether the idle time must start again, so that a new `expires_ms` deletes no queue at once."""
         self.apply_settings(topic.settings)
+        self._expiry_changed = False
 
     def apply_settings(self, settings: Settings) -> None:
         if isinstance(settings, QueueSettings) and self._is_first_partition:
+            self._expiry_changed |= settings.expires_ms != self._expires_ms
             self._auto_delete, self._expires_ms = settings.auto_delete, settings.expires_ms
             self._has_dead_letter_queue = has_dead_letter_target(settings)
 
@@ -235,6 +240,8 @@ class QueueLifecycle:
             return max(usage.counted_ms, self._term_start_ms) + RECONNECT_GRACE_MS
         if self._expires_ms is None:
             return None
+        if self._expiry_changed:
+            return 0
         counted_ms = max(usage.counted_ms, self._term_start_ms)
         part_ms = max(0, min(self._expires_ms - usage.unused_ms, -(-self._expires_ms // IDLE_STEPS)))
         return max(counted_ms + part_ms, self._keep_until_ms)
@@ -251,12 +258,15 @@ class QueueLifecycle:
         self._idle_check_in_flight = True
         for name in attached():
             return usage_commands.attach(name, False) if is_connection(name) else usage_commands.touch()
+        ends_now = self._auto_delete and self._state.usage.consumed
+        if self._expiry_changed and not ends_now:
+            self._expiry_changed = False
+            return usage_commands.touch()
         counted_ms = self._state.usage.counted_ms
         if self._has_dead_letter_queue and (self._drained_ms != counted_ms or self._state.outbox):
             name = f"{self._topic.name}/last-letters"
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
-        ends_now = self._auto_delete and self._state.usage.consumed
         return usage_commands.unused(self._term_start_ms, 0 if ends_now else self._expires_ms or 0)
 
     def on_idle_result(self, _: Any) -> None:

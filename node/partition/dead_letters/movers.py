@@ -13,6 +13,7 @@ from node.partition.dead_letters.exchange_mover import ExchangeMover
 from node.partition.dead_letters.queue_mover import DeadLetterMover
 from node.partition.dead_letters.redrive_mover import RedriveMover
 from node.partition.mailbox import DeadLettered, Submit
+from node.partition.size_backfill import backfill_sizes, limits_bytes
 from node.records.cache import RecordCache
 from node.state.commands import dead_letters
 from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource
@@ -26,9 +27,11 @@ class Movers:
     """The tasks that move a queue partition's records to its dead-letter queue, or back to their source queues."""
 
     __slots__ = (
+        "_backfills",
         "_context",
         "_dead_letters",
         "_exchange",
+        "_limits_bytes",
         "_log",
         "_origin",
         "_post",
@@ -57,6 +60,9 @@ class Movers:
         self._state = state
         self._log = log
         self._term = 0
+        self._backfills = 0
+        """Counts the starts and ends of size backfills, so that only the newest one continues."""
+        self._limits_bytes = False
         self._post = post
         self._traffic = traffic
         self.apply_settings(topic.settings)
@@ -64,6 +70,9 @@ class Movers:
     def apply_settings(self, settings: Settings) -> None:
         """Update the dead-letter target, creating the mover when one is first configured."""
         target, context = settings.dead_letter, self._context
+        if limits_bytes(settings, context.features()) != self._limits_bytes:
+            self._limits_bytes = not self._limits_bytes
+            self._backfill_sizes(wanted=self._limits_bytes)
         if self._dead_letters is not None:
             self._dead_letters.target = target or ""
         elif target is not None and self._state.is_queue:
@@ -86,6 +95,7 @@ class Movers:
         for mover in (self._dead_letters, self._redrive, self._exchange):
             if mover is not None:
                 mover.set_term(term)
+        self._backfill_sizes(wanted=self._limits_bytes and self._has_unmeasured())
         self._poll_redrive()
         self._poll_exchange()
 
@@ -104,6 +114,18 @@ class Movers:
         """Return the latest redrive's progress and any blocking `problem`, or an empty dict if there was none."""
         redrive, problem = self._state.redrive, self._redrive.problem if self._redrive is not None else ""
         return {**redrive.status(), "problem": problem} if redrive.number else {}
+
+    def _has_unmeasured(self) -> bool:
+        shared = self._state.shared.get(QUEUE_SUBSCRIPTION)
+        return shared is not None and shared.window.attributes.sizes.records < self._state.backlog_records()
+
+    def _backfill_sizes(self, *, wanted: bool) -> None:
+        number = self._backfills = self._backfills + 1
+        if wanted and self._term:
+            context = self._context
+            source = RecordCache(self._log, context.tasks)
+            arguments = self._state, source, context, self._submit, lambda: number == self._backfills
+            context.tasks.spawn(f"{self._origin.queue}/sizes", backfill_sizes, *arguments)
 
     def _poll_redrive(self) -> None:
         if self._redrive is not None:

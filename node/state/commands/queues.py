@@ -128,6 +128,17 @@ def evict(
     shared.dropped_now[OVERFLOW] += overflow.evict(shared, log_time_ms, ranges, dead_letters)
 
 
+def _set_sizes_cost(costs: Costs, subscription: str, runs: Ranges) -> int:
+    return sum(costs(subscription, first, last) for first, last, _ in runs)
+
+
+@command(16, since=7, cost=_set_sizes_cost)
+def set_sizes(state: State, _: int, log_time_ms: int, subscription: str, runs: Ranges, /) -> None:
+    """Record body sizes, as (first, last, bytes of each), for the records that are unsettled and have none."""
+    for first, last, size_bytes in runs:
+        state.shared[subscription].window.set_size(first, min(last, state.next_offset - 1), size_bytes)
+
+
 def _surplus(
     state: State, subscription: str, records: int, before: int, limits: QueueLimits | None
 ) -> tuple[int, int]:

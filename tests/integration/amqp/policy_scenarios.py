@@ -34,6 +34,19 @@ class Host:
         wait_until(lambda: self.channel.queue_declare(name, passive=True).method.message_count == len(expected))
         assert [int(self.channel.basic_get(name, auto_ack=True)[2]) for _ in expected] == expected
 
+    def outlive(self, period_ms):
+        self.declare("clock", "classic", {"x-expires": period_ms})
+        wait_until(lambda: self.is_gone("clock"))
+
+    def is_gone(self, name):
+        """A publish does not count as a use."""
+        try:
+            self.channel.basic_publish("", name, b"", mandatory=True)
+        except pika.exceptions.NackError:
+            return False
+        except pika.exceptions.UnroutableError:
+            return True
+
     def dead_letters_to(self, name):
         self.declare(name)
         return {"dead-letter-exchange": "", "dead-letter-routing-key": name}
@@ -110,6 +123,26 @@ def a_limit_applies_to_stored_messages_until_it_is_removed(queue_type, host):
     host.holds("q", [3, 4, 0, 1])
 
 
+def a_byte_limit_counts_stored_messages(queue_type, host):
+    host.declare("q", queue_type)
+    host.fill("q", 600)
+    held = host.channel.basic_get("q")[0]
+    host.set_policy("p", "^q", {"max-length-bytes": 10})
+    host.holds("q", [597, 598, 599])
+    host.channel.basic_reject(held.delivery_tag)
+    host.holds("q", [0])
+
+
+def a_new_expiry_starts_with_the_policy(queue_type, host):
+    """The queue q is idle for longer than its new period, which is measured by queues that expire."""
+    host.declare("q", queue_type)
+    host.fill("q", 1)
+    host.outlive(3_000)
+    host.set_policy("p", "^q", {"expires": 3_000})
+    host.outlive(100)
+    host.holds("q", [0])
+
+
 def a_new_ttl_spares_stored_messages(queue_type, host):
     host.declare("q", queue_type)
     host.fill("q", 2)
@@ -133,16 +166,7 @@ def the_lower_delivery_limit_applies(host):
 def an_unused_queue_expires(queue_type, host):
     host.declare("q", queue_type, {"x-expires": 600_000})
     host.set_policy("p", "^q", {"expires": 200})
-
-    def is_gone():
-        try:
-            host.channel.basic_publish("", "q", b"", mandatory=True)
-        except pika.exceptions.NackError:
-            return False
-        except pika.exceptions.UnroutableError:
-            return True
-
-    assert wait_until(is_gone)
+    assert wait_until(lambda: host.is_gone("q"))
 
 
 def the_alternate_exchange_argument_wins(host):
@@ -184,6 +208,8 @@ SCENARIOS = {
     **_variants(the_operator_policy_decides_overflow),
     **_variants(each_dead_letter_argument_wins, *_BY_TYPE),
     **_variants(a_limit_applies_to_stored_messages_until_it_is_removed, *_BY_TYPE),
+    **_variants(a_byte_limit_counts_stored_messages, *_BY_TYPE),
+    **_variants(a_new_expiry_starts_with_the_policy, *_BY_TYPE),
     **_variants(a_new_ttl_spares_stored_messages, *_BY_TYPE),
     **_variants(the_lower_delivery_limit_applies),
     **_variants(an_unused_queue_expires, *_BY_TYPE),

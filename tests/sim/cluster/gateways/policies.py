@@ -36,6 +36,8 @@ class Policies(Workload):
             else:
                 overflow = random.choice(("drop-head", "reject-publish"))
                 definition = {"max-length": random.choice((0, 5, 50)), "overflow": overflow}
+                if random.random() < 0.5:  # the leader then measures the stored messages
+                    definition["max-length-bytes"] = random.choice((50, 10**6))
                 policy = Policy(name, "^(?!spared)", "queues", random.randrange(2), definition, operator)
                 await outcome(policies.put("", policy))
             self._check_settings(client)
