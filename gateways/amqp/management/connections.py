@@ -6,12 +6,13 @@ from collections.abc import Iterator
 
 from gateways.amqp.management.call import ROOT, Call, Json, one
 from gateways.amqp.management.listing import lazy_listing, listing, selector
-from gateways.amqp.scope import Scope
 from node.broker.overview.results import ConnectionDetails
 from node.monitoring.totals import in_slices
 from plait.wire.addresses import join_address
 
 DEFAULT_REASON = "Closed via management plugin"
+Consumer = tuple[ConnectionDetails, Json, Json]
+"""A consumer, after its connection and its channel."""
 
 
 async def find_all(call: Call, vhost: str | None = None) -> list[ConnectionDetails]:
@@ -58,7 +59,7 @@ async def describe_channel(call: Call, name: str) -> Json:
     connection = await _find(call, name.rpartition(" (")[0])
     channel = one([each for each in connection.details["channels"] if _channel_name(connection, each) == name])
     await call.rates.figures()
-    consumers = [_consumer_row(call, connection, channel, each) for each in channel["consumers"]]
+    consumers = [consumer_row(call, connection, channel, each) for each in channel["consumers"]]
     return selector(call)(_channel_row(call, connection, channel) | {"consumer_details": consumers})
 
 
@@ -66,13 +67,16 @@ async def search_consumers(call: Call, vhost: str | None = None) -> object:
     await call.rates.figures()  # which name the single active consumers
     found = [each async for each in in_slices(call.env.clock, _consumers(await find_all(call, vhost)))]
     return await lazy_listing(
-        call, found, lambda each: each[2]["consumer_tag"], lambda each: _consumer_row(call, *each)
+        call, found, lambda each: each[2]["consumer_tag"], lambda each: consumer_row(call, *each)
     )
 
 
-async def consumers_of_queue(call: Call, scope: Scope, queue: str) -> list[Json]:
-    found = in_slices(call.env.clock, _consumers(await find_all(call, scope.virtual_host)))
-    return [_consumer_row(call, *each) async for each in found if each[2]["queue"] == queue]
+async def consumers_by_queue(call: Call, vhost: str | None) -> dict[str, list[Consumer]]:
+    """Return the consumers by the key of their queue or stream."""
+    found: dict[str, list[Consumer]] = {}
+    async for each in in_slices(call.env.clock, _consumers(await find_all(call, vhost))):
+        found.setdefault(each[2]["key"], []).append(each)
+    return found
 
 
 async def _find(call: Call, name: str) -> ConnectionDetails:
@@ -86,7 +90,7 @@ async def _list_channels(call: Call, connections: list[ConnectionDetails]) -> ob
     )
 
 
-def _consumers(connections: list[ConnectionDetails]) -> Iterator[tuple[ConnectionDetails, Json, Json]]:
+def _consumers(connections: list[ConnectionDetails]) -> Iterator[Consumer]:
     for connection in connections:
         for channel in connection.details["channels"]:
             for consumer in channel["consumers"]:
@@ -137,7 +141,7 @@ def _channel_row(call: Call, connection: ConnectionDetails, channel: Json) -> Js
     }
 
 
-def _consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consumer: Json) -> Json:
+def consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consumer: Json) -> Json:
     figures = call.rates.latest.get(consumer["key"])
     chosen = figures and figures.traffic.active_consumer
     status = "up" if chosen is None else "single_active" if chosen in consumer["ids"] else "waiting"

@@ -59,7 +59,8 @@ async def _quorum_critical(call: Call) -> Status:
         {"name": name, "virtual_host": namespace or ROOT}
         for namespace, name in map(call.cluster.names.owner, filter(call.cluster.topology.listed, critical))
     ][:NAMES_SHOWN]
-    reason = "There are queues that would lose their quorum if this node is shut down"
+    what = "There are queues that would lose their" if shown else "The cluster would lose a"
+    reason = f"{what} quorum if this node is shut down"
     return _result(reason if critical or is_critical(METADATA_GROUP) else "", queues=shown)
 
 

@@ -54,7 +54,16 @@ async def search(call: Call, vhost: str | None = None) -> object:
     found = await find_all(call, vhost)
     is_bare = call.flag("disable_stats") and not call.flag("enable_queue_totals")
     figures = None if is_bare else await call.rates.figures()
-    return await lazy_listing(call, found, lambda each: each.name, lambda each: _row(call, each, figures))
+    needs_consumers = figures is not None and any(_needs_consumers(each.view) for each in found)
+    consumers = await connections.consumers_by_queue(call, vhost) if needs_consumers else {}
+    return await lazy_listing(
+        call, found, lambda each: each.name, lambda each: _row(call, each, figures, consumers.get(each.key, []))
+    )
+
+
+def _needs_consumers(view: TopicView) -> bool:
+    """Return whether a row has fields that only the consumers' nodes know."""
+    return view.kind == "topic" or getattr(view.settings, "single_active_consumer", False)
 
 
 async def describe(call: Call, vhost: str, name: str) -> Json:
@@ -66,13 +75,15 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
     if view is None:
         raise not_found()
     queue = Queue(vhost, name, scope.broker.names.qualify(name), view)
-    row = _row(call, queue, await call.rates.figures())
+    figures = await call.rates.figures()
+    consumers = (await connections.consumers_by_queue(call, vhost)).get(queue.key, [])
+    row = _row(call, queue, figures, consumers)
     if view.kind == "queue" and not row["exclusive"] and scope.broker.topology.rights(name):
         with suppress(PlaitError), trio.move_on_after(CURRENT_S):
             if status := await scope.broker.declared.status(name, scope.client).wait():
                 row |= _messages(status.ready - status.delayed, status.leased)
                 row |= {"messages_delayed": status.delayed, "consumers": status.consumers, "state": "running"}
-    row["consumer_details"] = await connections.consumers_of_queue(call, scope, name)
+    row["consumer_details"] = [connections.consumer_row(call, *each) for each in consumers]
     return selector(call)(row)
 
 
@@ -130,7 +141,9 @@ def totals(found: Iterable[Figures | None]) -> tuple[Json, Json]:
     return _messages(ready, leased), _message_stats(counts, rates)
 
 
-def _row(call: Call, queue: Queue, figures: dict[str, Figures] | None) -> Json:
+def _row(
+    call: Call, queue: Queue, figures: dict[str, Figures] | None, consumers: list[connections.Consumer]
+) -> Json:
     applied = call.cluster.policies.of_queue(queue.key)
     row = declaration(queue) | {
         "policy": applied.policy,
@@ -142,14 +155,17 @@ def _row(call: Call, queue: Queue, figures: dict[str, Figures] | None) -> Json:
         is_down = figures is not None and queue.key in call.rates.unavailable
         return row | {"state": "down"} if is_down else row
     replicas = call.cluster.topology.replicas(queue.view, 0)
-    names = call.node_names
+    names, active = call.node_names, found.traffic.active_consumer
+    if active is not None:
+        tags = (each["consumer_tag"] for _, _, each in consumers if active in each["ids"])
+        row["single_active_consumer_tag"] = next(tags, None)
     return row | {
         "state": "running",
         "node": names.get(found.traffic.leader),
         "leader": names.get(found.traffic.leader),
         "members": [names.get(node) for node in replicas],
         "online": [names.get(node) for node, is_up in replicas.items() if is_up],
-        "consumers": found.row.consumers,
+        "consumers": len(consumers) if queue.view.kind == "topic" else found.traffic.attached,
         "message_bytes": found.row.size_bytes,
         "messages_delayed": found.row.delayed,
         **_messages(_ready(found), _leased(found)),

@@ -46,6 +46,8 @@ async def without_permissions(call: Call) -> object:
 
 
 async def describe(call: Call, name: str) -> Json:
+    if _is_unchecked(call, name):
+        return await whoami(call) | {"limits": {}}
     return row(await _find(call, name))
 
 
@@ -86,6 +88,11 @@ async def _find(call: Call, name: str) -> UserPermissions:
     return one([each for each in await find_all(call) if each.name == name])
 
 
+def _is_unchecked(call: Call, user: str) -> bool:
+    """Return whether a name is the caller's while authentication is off. Setup scripts grant rights to guest."""
+    return user == call.user and not call.around.broker.auth.required
+
+
 # Permissions
 
 
@@ -111,14 +118,16 @@ async def permissions_of_user(call: Call, name: str) -> object:
 
 
 async def describe_permission(call: Call, vhost: str, user: str) -> Json:
+    if _is_unchecked(call, user) and await call.vhost_exists(vhost):
+        return {"user": user, "vhost": vhost} | dict.fromkeys(Expressions.__struct_fields__, ".*")
     return one(permission_rows([await _find(call, user)], vhost))
 
 
 async def put_permission(call: Call, vhost: str, user: str) -> Status:
     call.require_administrator()
     call.body(Expressions)  # all three are required
-    if user == call.user and not call.around.broker.auth.required and await call.vhost_exists(vhost):
-        return stored(False)  # setup scripts do this for guest, who may do everything while authentication is off
+    if _is_unchecked(call, user) and await call.vhost_exists(vhost):
+        return stored(False)
     return stored(await grant(call, vhost, call.body(Permission, user=user)))
 
 
@@ -133,6 +142,8 @@ async def grant(call: Call, vhost: str, permission: Permission) -> bool:
 
 async def delete_permission(call: Call, vhost: str, user: str) -> None:
     await describe_permission(call, vhost, user)
+    if _is_unchecked(call, user):
+        raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
     await call.cluster.permissions.revoke(user, Grant(vhost.removeprefix(ROOT), (), (), ()), True).wait()
 
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from node.broker.overview.results import Traffic
 from node.coordinator.group_coordinator import CoordinatorState
+from node.delivery.lease_owners import is_connection
 from node.monitoring.totals import in_slices
 from node.partition.delivery_report import (
     DeliveryReport,
@@ -111,6 +112,7 @@ class LeaderReports:
                     partition.dispatcher.delivered_records,
                     partition.dispatcher.redelivered_records,
                     sum([each.history.acked_records for each in state.shared.values()]),
+                    sum(map(is_connection, partition.dispatcher.ids())) if partition.number == 0 else 0,
                 ),
             )
         return reports

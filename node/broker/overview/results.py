@@ -93,6 +93,8 @@ class Traffic(NamedTuple):
     delivered: int
     redelivered: int
     acked: int
+    attached: int
+    """The consumers of a queue's first partition, without pull requests."""
 
 
 class Overview(Struct, frozen=True):

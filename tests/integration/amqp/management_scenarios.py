@@ -402,6 +402,21 @@ def one_single_active_consumer_is_active(api):
         api.until("consumers/$?sort=consumer_tag", [active, waiting])
         channel.basic_cancel("a")
         api.until("consumers/$", [active | {"consumer_tag": "b"}])
+        api.until("queues/$", [{"consumers": 1, "single_active_consumer_tag": "b"}])
+
+
+@scenario
+def a_stream_consumer_counts_and_a_get_does_not(api):
+    api(201, "PUT queues/$/a", {"durable": True})
+    api(201, "PUT queues/$/b", {"durable": True, "arguments": {"x-queue-type": "stream"}})
+    api.publish("a", "one")
+    with api.connect() as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=1)
+        channel.basic_consume("b", lambda *_: None)
+        assert channel.basic_get("a")[2] == b"one"
+        api.until("queues/$", [{"messages_unacknowledged": 1}, {"consumers": 1}])
+        api(200, "GET queues/$", None, [{"consumers": 0}, {"consumers": 1}])
 
 
 @contextmanager

@@ -146,6 +146,9 @@ def test_connections_of_every_shard_are_listed_and_closed(tmp_path):
         assert len({each["node"] for each in api(200, "GET connections", None, [{"user": "guest"}] * 16)}) == 1
         api(200, "GET nodes", None, [{"running": True}])
         api(204, "PUT permissions/%2F/guest", EVERYTHING)
+        api(200, "GET permissions/%2F/guest", None, EVERYTHING)
+        api(200, "GET users/guest", None, {"tags": ["administrator"]})
+        api(400, "DELETE permissions/%2F/guest")
         api(204, "DELETE connections/username/guest")
         for connection in connections:
             with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
