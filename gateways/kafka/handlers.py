@@ -1,8 +1,10 @@
 """Every API that the gateway serves."""
 
 from gateways.kafka import (
+    acls,
     api_versions,
     classic_groups,
+    client_quotas,
     configs,
     consumer_groups,
     elections,
@@ -15,6 +17,7 @@ from gateways.kafka import (
     produce,
     producer_ids,
     sasl,
+    scram_credentials,
     topic_admin,
     transaction_admin,
     transactions,
@@ -23,6 +26,9 @@ from gateways.kafka.session import Handlers
 
 HANDLERS: Handlers = {
     **api_versions.HANDLERS,
+    **client_quotas.HANDLERS,
+    **scram_credentials.HANDLERS,
+    **acls.HANDLERS,
     **classic_groups.HANDLERS,
     **configs.HANDLERS,
     **consumer_groups.HANDLERS,

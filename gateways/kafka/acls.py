@@ -1,0 +1,5 @@
+"""Pending."""
+
+from gateways.kafka.session import Handlers
+
+HANDLERS: Handlers = {}
