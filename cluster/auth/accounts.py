@@ -3,25 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
-from cluster.auth.passwords import derived_salt, is_imported, is_scram, parse_hash
+from msgspec.structs import asdict
+
+from cluster.auth.passwords import SHA_512, derived_salt, is_imported, is_scram, parse_hash
 from cluster.auth.patterns import split_rules
-from cluster.auth.users import TAGS_MAX, Permissions, User, Users
+from cluster.auth.principal import Principal
+from cluster.auth.users import NO_PERMISSIONS, TAGS_MAX, Permissions, User, Users
 from cluster.model.account_commands import (
     AccountCommand,
     ChangeAdministrator,
     ChangePassword,
     ChangePermissions,
+    ChangeRights,
     CreateAccessKey,
     CreateAccount,
     DeleteAccessKey,
     DeleteAccount,
     EnableAuthentication,
     PutAccount,
+    SetCredential,
+    SetDefaultNamespace,
     UpgradePassword,
 )
-from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser, SetPermissions
-from plait.wire.errors import AlreadyExists, InUse, NotFound
+from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
+from plait.wire.passwords import MECHANISM
 
 ADMIN = "admin"
 """The user that --admin-password-file creates."""
@@ -51,10 +59,14 @@ class Accounts:
     def exists(self, name: str) -> bool:
         return self._users.get(name) is not None
 
-    def password_hash(self, name: str) -> str:
+    def password_hash(self, name: str, mechanism: str = MECHANISM) -> str:
         """Return "" if the user does not exist or has no password."""
         user = self._users.get(name)
-        return user.password if user is not None else ""
+        return "" if user is None else user.password_sha512 if mechanism == SHA_512 else user.password
+
+    def principal(self, name: str) -> Principal:
+        user = self._users.get(name)
+        return Principal(name, user.namespace if user is not None else "")
 
     def upgrade_salt(self, imported_hash: str) -> bytes:
         """Return the salt of the verifier that replaces a hash from RabbitMQ, so that all nodes make the same."""
@@ -79,8 +91,15 @@ class Accounts:
                 return self._users.delete(DeleteUser(name, 0))
             case ChangeAdministrator(name, administrator):
                 return self._change_administrator(self._find(name), administrator)
-            case ChangePermissions():
-                return self._change_permissions(command)
+            case ChangePermissions(host, user, remove, configure, write, read):
+                patterns = {"configure": configure, "write": write, "read": read}
+                return self._change_rights(ChangeRights(host, user, remove, patterns, 0))
+            case ChangeRights():
+                return self._change_rights(command)
+            case SetDefaultNamespace(name, namespace):
+                return self._users.store(replace(self._find(name), namespace=namespace))
+            case SetCredential():
+                return self._set_credential(command)
             case CreateAccessKey(user):
                 self._find(user)
                 return self.keys.create(command)
@@ -128,16 +147,30 @@ class Accounts:
                 f"user {name!r} is the last administrator and was not {action}; promote another user first"
             )
 
-    def _change_permissions(self, command: ChangePermissions) -> bool:
+    def _change_rights(self, command: ChangeRights) -> bool:
         self._find_host(command.host)
         host, user = command.host, self._find(command.user).name
-        held = self._users.permissions(user, host) or Permissions("", "", "")
-        configure, write, read = (
-            _changed_pattern(command, right, getattr(held, right)) for right in ("configure", "write", "read")
-        )
-        if configure or write or read:
-            return self._users.set_permissions(SetPermissions(host, user, configure, write, read, 0))
+        held = asdict(self._users.permissions(user, host) or NO_PERMISSIONS)
+        for right in sorted(command.patterns):
+            if right not in held:
+                raise BadRequest(f"there is no right {right!r:.100}; nothing was changed")
+            held[right] = _changed_pattern(command, right, held[right])
+        if any(held.values()):
+            return self._users.store_permissions(user, host, Permissions(**held))
         return self._users.clear_permissions(ClearPermissions(host, user, 0))
+
+    def _set_credential(self, command: SetCredential) -> bool:
+        name, password_hash = command.name, command.password_hash
+        if password_hash:
+            parse_hash(password_hash, command.mechanism)
+            if not self.exists(name):
+                self._put(name, "", [])
+        user = self._find(name)
+        if command.mechanism == SHA_512:
+            return self._users.store(replace(user, password_sha512=password_hash))
+        if not password_hash:
+            self._check_not_last_administrator(name, "left without a password")
+        return self._users.store(replace(user, password=password_hash))
 
     def _put(self, name: str, password_hash: str, tags: list[str]) -> bool:
         return self._users.put(PutUser(name, password_hash, False, tags, 0))
@@ -149,8 +182,8 @@ class Accounts:
         return user
 
 
-def _changed_pattern(command: ChangePermissions, right: str, pattern: str) -> str:
-    held, given = split_rules(pattern), split_rules(getattr(command, right))
+def _changed_pattern(command: ChangeRights, right: str, pattern: str) -> str:
+    held, given = split_rules(pattern), split_rules(command.patterns[right])
     if not command.remove:
         return "\n".join(dict.fromkeys(held + given))
     for rule in given:

@@ -11,13 +11,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from plait.wire.errors import BadRequest
-from plait.wire.passwords import IMPORTED, ITERATIONS, ITERATIONS_MAX, SALT_BYTES, parse_imported
+from plait.wire.passwords import IMPORTED, ITERATIONS, ITERATIONS_MAX, MECHANISM, SALT_BYTES, parse_imported
 
+SHA_512 = "SCRAM-SHA-512"
 HASH_CHARACTERS_MAX = 256
+"""For SCRAM-SHA-256. The keys of SCRAM-SHA-512 are twice as long."""
 KEY_BYTES = 32
 
 _BASE64 = "([A-Za-z0-9+/=]+)"
-_HASH_FORMAT = re.compile(rf"SCRAM-SHA-256\$([1-9][0-9]{{3,6}}):{_BASE64}\${_BASE64}:{_BASE64}", re.ASCII)
+_HASH_FORMAT = re.compile(rf"\$([1-9][0-9]{{3,6}}):{_BASE64}\${_BASE64}:{_BASE64}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -30,15 +32,17 @@ class Verifier:
     iterations: int
 
 
-def parse_hash(password_hash: str) -> Verifier:
+def parse_hash(password_hash: str, mechanism: str = MECHANISM) -> Verifier:
     """Raises BadRequest without revealing the hash."""
-    parsed = _HASH_FORMAT.fullmatch(password_hash) if len(password_hash) <= HASH_CHARACTERS_MAX else None
+    limit = HASH_CHARACTERS_MAX * (2 if mechanism == SHA_512 else 1)
+    fits = len(password_hash) <= limit and password_hash.startswith(mechanism)
+    parsed = _HASH_FORMAT.fullmatch(password_hash, len(mechanism)) if fits else None
     if parsed is not None and int(parsed[1]) <= ITERATIONS_MAX:
         with suppress(binascii.Error):
             salt, stored_key, server_key = (b64decode(each, validate=True) for each in parsed.groups()[1:])
             if salt and stored_key and server_key:
                 return Verifier(salt, stored_key, server_key, int(parsed[1]))
-    raise BadRequest("the password hash is not in SCRAM-SHA-256 format; nothing was done")
+    raise BadRequest(f"the password hash is not in {mechanism} format; nothing was done")
 
 
 def check_hash(password_hash: str) -> str:
@@ -79,7 +83,7 @@ def check_new_hash(password_hash: str) -> str:
     return password_hash
 
 
-def decoy(key: bytes, user: str) -> Verifier:
+def decoy(key: bytes, user: str, mechanism: str = MECHANISM) -> Verifier:
     """Return a verifier for an unknown user. Like a real one, its salt is the same on every node and attempt."""
-    salt = hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES]
-    return Verifier(salt, bytes(KEY_BYTES), bytes(KEY_BYTES), ITERATIONS)
+    digest = hmac.digest(key, user.encode(), "sha512" if mechanism == SHA_512 else "sha256")
+    return Verifier(digest[:SALT_BYTES], bytes(len(digest)), bytes(len(digest)), ITERATIONS)

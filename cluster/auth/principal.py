@@ -8,6 +8,8 @@ from msgspec import Struct
 class Principal(Struct, frozen=True):
     user: str = ""
     """The authenticated user, or "" for a client that did not log in."""
+    namespace: str = ""
+    """The user's default namespace, for protocols in which a client cannot choose one."""
 
 
 ANONYMOUS = Principal()

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from cluster.auth.access_keys import AccessKeys
 from cluster.auth.passwords import check_hash
@@ -24,6 +24,8 @@ PERMISSIONS_MAX = 50_000
 """Maximum (user, virtual host) permission entries per cluster."""
 PATTERN_CHARACTERS_MAX = 1_000
 """Maximum length of a permission pattern."""
+ACLS_CHARACTERS_MAX = 20_000
+"""Maximum length of a user's Kafka ACLs in one virtual host."""
 TAGS_MAX = 16
 """Maximum tags per user."""
 TAG_CHARACTERS_MAX = 64
@@ -38,6 +40,10 @@ class User:
     """The password hash. An empty string disables password login."""
     tags: tuple[str, ...] = ()
     """Sorted role tags, such as "administrator"."""
+    namespace: str = ""
+    """The namespace of the user's Kafka, SQS and Redis clients."""
+    password_sha512: str = field(default="", repr=False)
+    """A verifier for SCRAM-SHA-512, which only Kafka's clients set and use."""
 
 
 class Permissions(Struct, frozen=True):
@@ -49,6 +55,17 @@ class Permissions(Struct, frozen=True):
     """Names the user may publish to."""
     read: str
     """Names the user may consume from."""
+    view: str = ""
+    """Names the user may list and describe."""
+    group: str = ""
+    """Groups that are reserved for this user and the others whose patterns match them."""
+    create: str = ""
+    """Names the user may create, but not change or delete."""
+    acls: str = ""
+    """Kafka's ACLs, which add to the other fields (see acls.py)."""
+
+
+NO_PERMISSIONS = Permissions("", "", "")
 
 
 class Users:
@@ -77,6 +94,9 @@ class Users:
             host: self._permissions[user, host] for host in sorted(h for u, h in self._permissions if u == user)
         }
 
+    def permissions_in(self, host: str) -> list[Permissions]:
+        return [granted for (_, each), granted in self._permissions.items() if each == host]
+
     # Commands. Each validates before modifying the state, and returns whether the state changed.
 
     def put(self, command: PutUser) -> bool:
@@ -93,8 +113,14 @@ class Users:
                 f"user {command.name!r} was not created: a cluster has at most {USERS_MAX:,}; delete some first",
                 reason="users",
             )
-        user = User(command.name, password, tags)
-        self._users[command.name] = user
+        user = replace(existing or User(command.name, ""), password=password, tags=tags)
+        if existing is not None and password != existing.password:  # the old password must stop working
+            user = replace(user, password_sha512="")
+        return self.store(user)
+
+    def store(self, user: User) -> bool:
+        """Store a user that the caller has validated."""
+        existing, self._users[user.name] = self._users.get(user.name), user
         return user != existing
 
     def delete(self, command: DeleteUser) -> bool:
@@ -108,22 +134,26 @@ class Users:
 
     def set_permissions(self, command: SetPermissions) -> bool:
         """Set a user's permissions in a virtual host. Raises NotFound, BadRequest or LimitReached."""
-        self._find(command.user)
-        for pattern in (command.configure, command.write, command.read):
-            if len(pattern) > PATTERN_CHARACTERS_MAX:
+        held = self.permissions(command.user, command.host) or NO_PERMISSIONS
+        granted = structs.replace(held, configure=command.configure, write=command.write, read=command.read)
+        return self.store_permissions(command.user, command.host, granted)
+
+    def store_permissions(self, user: str, host: str, granted: Permissions) -> bool:
+        self._find(user)
+        for right, pattern in structs.asdict(granted).items():
+            limit = ACLS_CHARACTERS_MAX if right == "acls" else PATTERN_CHARACTERS_MAX
+            if len(pattern) > limit:
                 raise BadRequest(
-                    f"a pattern of {len(pattern):,} characters: at most {PATTERN_CHARACTERS_MAX:,} are allowed; "
-                    "nothing was changed"
+                    f"a pattern of {len(pattern):,} characters: at most {limit:,} are allowed; nothing was changed"
                 )
-        key = command.user, command.host
+        key = user, host
         existing = self._permissions.get(key)
         if existing is None and len(self._permissions) >= PERMISSIONS_MAX:
             raise LimitReached(
-                f"cannot set permissions for user {command.user!r}: a cluster keeps at most "
+                f"cannot set permissions for user {user!r}: a cluster keeps at most "
                 f"{PERMISSIONS_MAX:,} permissions; clear some first",
                 reason="permissions",
             )
-        granted = Permissions(command.configure, command.write, command.read)
         self._permissions[key] = granted
         return granted != existing
 
@@ -143,15 +173,21 @@ class Users:
         return user
 
     def to_snapshot(self) -> list[list[list[Any]]]:
-        users = [[user.name, user.password, list(user.tags)] for user in self._users.values()]
-        rows = [
-            [*key, granted.configure, granted.write, granted.read] for key, granted in self._permissions.items()
+        users = [
+            _trimmed([user.name, user.password, list(user.tags), user.namespace, user.password_sha512], 3)
+            for user in self._users.values()
         ]
+        rows = [_trimmed([*key, *structs.astuple(granted)], 5) for key, granted in self._permissions.items()]
         return [users, rows]
 
     def restore(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
-        self._users = {name: User(name, password, tuple(tags)) for name, password, tags in users}
+        self._users = {name: User(name, password, tuple(tags), *rest) for name, password, tags, *rest in users}
         self._permissions = {(user, host): Permissions(*granted) for user, host, *granted in permissions}
+
+
+def _trimmed(row: list[Any], known: int) -> list[Any]:
+    """Keep only the fields that older nodes know, unless a later one is in use."""
+    return row if any(row[known:]) else row[:known]
 
 
 def check_pattern(pattern: str) -> str:

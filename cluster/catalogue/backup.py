@@ -6,11 +6,14 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 
 from cluster.auth.access_keys import check_key
+from cluster.auth.acls import check_acls
+from cluster.auth.passwords import SHA_512
+from cluster.auth.patterns import split_rules
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.virtual_hosts import ROOT
-from cluster.model.account_commands import CreateAccessKey
+from cluster.model.account_commands import ChangeRights, CreateAccessKey, SetCredential, SetDefaultNamespace
 from cluster.model.backup_entries import (
     AccessKeyEntry,
     AuthenticationEntry,
@@ -39,6 +42,7 @@ from cluster.model.definition_commands import (
     PutUser,
     SetPermissions,
 )
+from cluster.model.names import check_namespace
 from cluster.model.subscription_commands import Subscribe
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
@@ -155,9 +159,19 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
         case NamespaceEntry(name, host):
             return [CreateVirtualHost(host, name, now_ms)]
         case UserEntry(name, password_hash, tags) if not catalogue.accounts.exists(name):
-            return [PutUser(name, password_hash, False, tags, now_ms)]
+            commands: list[Command] = [PutUser(name, password_hash, False, tags, now_ms)]
+            if entry.namespace:
+                commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
+            if entry.password_sha512:
+                commands.append(SetCredential(name, SHA_512, entry.password_sha512, now_ms))
+            return commands
         case PermissionEntry(user, host, configure, write, read):
-            return [SetPermissions(host, user, configure, write, read, now_ms)]
+            check_acls(split_rules(entry.acls))
+            added = {
+                right: rules for right in ("view", "group", "create", "acls") if (rules := getattr(entry, right))
+            }
+            changes = [ChangeRights(host, user, False, added, now_ms)] if added else []
+            return [SetPermissions(host, user, configure, write, read, now_ms), *changes]
         case AccessKeyEntry(user, key_id, secret, created_ms):
             check_key(key_id, secret)
             return [CreateAccessKey(user, key_id, secret, min(created_ms, now_ms))]

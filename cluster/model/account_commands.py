@@ -99,6 +99,34 @@ class UpgradePassword(SecretCommand, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 350, since=7)
+class ChangeRights(Struct, frozen=True):
+    """Like ChangePermissions, for any fields of `Permissions`."""
+
+    host: str
+    user: str
+    remove: bool
+    patterns: dict[str, str]
+    log_time_ms: int
+
+
+@command(CATALOGUE, 351, since=7)
+class SetDefaultNamespace(Struct, frozen=True):
+    name: str
+    namespace: str
+    log_time_ms: int
+
+
+@command(CATALOGUE, 352, since=7)
+class SetCredential(SecretCommand, frozen=True):
+    """Set the verifier of one SCRAM mechanism, creating the user if needed. An empty hash removes it."""
+
+    name: str
+    mechanism: str
+    password_hash: str
+    log_time_ms: int
+
+
 AccountCommand = (
     EnableAuthentication
     | CreateAccount
@@ -110,4 +138,7 @@ AccountCommand = (
     | DeleteAccessKey
     | PutAccount
     | UpgradePassword
+    | ChangeRights
+    | SetDefaultNamespace
+    | SetCredential
 )

@@ -32,18 +32,24 @@ class NamespaceEntry(_Entry, tag="namespace"):
     host: str
 
 
-class UserEntry(_Entry, tag="user"):
+class UserEntry(_Entry, tag="user", omit_defaults=True):
     name: str
     password_hash: str
     tags: list[str]
+    namespace: str = ""
+    password_sha512: str = ""
 
 
-class PermissionEntry(_Entry, tag="permission"):
+class PermissionEntry(_Entry, tag="permission", omit_defaults=True):
     user: str
     host: str
     configure: str
     write: str
     read: str
+    view: str = ""
+    group: str = ""
+    create: str = ""
+    acls: str = ""
 
 
 class AccessKeyEntry(_Entry, tag="access_key"):

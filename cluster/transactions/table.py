@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 import cbor2
 from msgspec import Struct, field
 
+from cluster.auth.producer_ids import replaces
 from cluster.consumer_groups.limits import LIMITS
 from cluster.transactions.commands import (
     BeginTransaction,
@@ -221,7 +222,8 @@ class TransactionTable:
             return None
         else:
             producer_id, epoch = previous.producer_id, previous.epoch + 1
-            if epoch > EPOCH_MAX or previous.number:  # a bare epoch would be below a Kafka producer's serials
+            # A bare epoch would be below a Kafka producer's serials.
+            if epoch > EPOCH_MAX or previous.number or replaces(command.producer_id, producer_id):
                 producer_id, epoch = command.producer_id, 0
             created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
             created.outcomes = _outcomes_after(previous)
@@ -284,7 +286,7 @@ class TransactionTable:
             if not known.has_ended:
                 return None
             epoch = known.epoch if is_raised else known.epoch + 1
-            if known.number and epoch <= EPOCH_MAX:
+            if known.number and epoch <= EPOCH_MAX and not replaces(command.producer_id, known.producer_id):
                 given, number = ProducerEpoch(known.producer_id, epoch), known.number + 1
         self._by_name[name] = created = Transaction(*given, command.timeout_ms, now_ms, now_ms, IDLE)
         created.user, created.number, created.previous = command.user, number, held

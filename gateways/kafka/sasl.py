@@ -1,4 +1,4 @@
-"""Logins with SASL PLAIN and SCRAM-SHA-256."""
+"""Logins with SASL PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from gateways.kafka.session import Handlers, Request, Response, Session
 from plait.wire.errors import AuthenticationFailed, PlaitError
 
 PLAIN = "PLAIN"
-SCRAM = "SCRAM-SHA-256"
+SCRAM = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
+"""By Kafka's number for the mechanism."""
 
 
 class Exchange:
@@ -19,10 +20,11 @@ class Exchange:
     def __init__(self, session: Session) -> None:
         self._session = session
         self.begun = False
+        self._mechanism = PLAIN
         self._step: Callable[[str], Awaitable[str]] | None = None
 
     def begin(self, mechanism: str) -> None:
-        self.begun = True
+        self.begun, self._mechanism = True, mechanism
         self._step = self._plain if mechanism == PLAIN else self._scram_first
 
     async def advance(self, token: bytes) -> bytes:
@@ -50,7 +52,7 @@ class Exchange:
 
     async def _scram_first(self, token: str) -> str:
         self._step = self._scram_final
-        return await self._session.login.start_scram(token).wait()
+        return await self._session.login.start_scram(token, self._mechanism).wait()
 
     async def _scram_final(self, token: str) -> str:
         proof = self._session.login.finish_scram(token)
@@ -62,7 +64,7 @@ def handshake(request: Request) -> Response:
     session, mechanism = request.session, request.body.mechanism
     exchange = session.state(Exchange)
     # Without authentication, any password passes. SCRAM cannot, because the broker must prove that it knows it.
-    mechanisms = [PLAIN, SCRAM] if session.login.required else [PLAIN]
+    mechanisms = [PLAIN, *SCRAM.values()] if session.login.required else [PLAIN]
     if exchange.begun or mechanism not in mechanisms:
         session.close_after_responses()
         code = Code.ILLEGAL_SASL_STATE if exchange.begun else Code.UNSUPPORTED_SASL_MECHANISM

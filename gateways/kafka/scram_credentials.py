@@ -1,5 +1,96 @@
-"""Pending."""
+"""DescribeUserScramCredentials and AlterUserScramCredentials. The SCRAM-SHA-256 credential is the password."""
 
-from gateways.kafka.session import Handlers
+from __future__ import annotations
 
-HANDLERS: Handlers = {}
+import hashlib
+import hmac
+from base64 import b64encode
+from collections import Counter
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.sasl import SCRAM
+from gateways.kafka.schemas.scram_credentials import ALTER_USER_SCRAM_CREDENTIALS, DESCRIBE_USER_SCRAM_CREDENTIALS
+from gateways.kafka.session import Handlers, Request, Response
+from plait.wire.errors import PlaitError
+
+ITERATIONS = range(4_096, 16_385)
+"""What Kafka accepts."""
+SALT_BYTES_MAX = 64
+
+
+async def describe_credentials(request: Request) -> Response:
+    stored = await request.broker.users.credentials().wait()
+    names = Counter(each.name for each in request.body.users or ()) or Counter(filter(stored.get, stored))
+    results: list[Response] = []
+    for name, count in names.items():
+        found = stored.get(name, {})
+        if count > 1:
+            row = _failure(request, KafkaError(Code.DUPLICATE_RESOURCE, f"user {name!r:.300} is named twice"))
+        elif not found:
+            row = _failure(request, KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no credential"))
+        else:
+            infos = [{"mechanism": key, "iterations": found[each]} for key, each in SCRAM.items() if each in found]
+            row = {"credential_infos": infos}
+        results.append({"user": name, **row})
+    return {"results": results}
+
+
+async def alter_credentials(request: Request) -> Response:
+    changes: dict[str, list[Any]] = {}
+    for each in (*request.body.deletions, *request.body.upsertions):
+        changes.setdefault(each.name, []).append(each)
+    results: list[Response] = []
+    for name, wanted in changes.items():
+        try:
+            await _alter(request, name, wanted)
+        except (KafkaError, PlaitError) as error:
+            results.append({"user": name, **_failure(request, error)})
+        else:
+            results.append({"user": name})
+    return {"results": results}
+
+
+async def _alter(request: Request, name: str, changes: list[Any]) -> None:
+    users = request.broker.users
+    stored = await users.credentials().wait()
+    change, *others = changes
+    if not name:
+        raise KafkaError(Code.UNACCEPTABLE_CREDENTIAL, "the user name is empty")
+    if others:
+        raise KafkaError(Code.DUPLICATE_RESOURCE, "a request may change only one credential of each user")
+    mechanism = SCRAM.get(change.mechanism)
+    if mechanism is None:
+        raise KafkaError(Code.UNSUPPORTED_SASL_MECHANISM, f"use {' or '.join(SCRAM.values())}")
+    password_hash = _verifier(mechanism, change) if hasattr(change, "salt") else ""
+    if not password_hash and mechanism not in stored.get(name, ()):
+        raise KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no {mechanism} credential")
+    await users.set_credential(name, mechanism, password_hash).wait()
+
+
+def _verifier(mechanism: str, upsertion: Any) -> str:
+    algorithm = "sha" + mechanism[-3:]
+    salt, salted = bytes(upsertion.salt), bytes(upsertion.salted_password)
+    if upsertion.iterations not in ITERATIONS:
+        raise KafkaError(
+            Code.UNACCEPTABLE_CREDENTIAL,
+            f"use {ITERATIONS[0]} to {ITERATIONS[-1]} iterations, not {upsertion.iterations}",
+        )
+    if not 0 < len(salt) <= SALT_BYTES_MAX or len(salted) != hashlib.new(algorithm).digest_size:
+        raise KafkaError(
+            Code.UNACCEPTABLE_CREDENTIAL,
+            f"the salt must have 1 to {SALT_BYTES_MAX} bytes, and the salted password be a {algorithm} digest",
+        )
+    stored_key = hashlib.new(algorithm, hmac.digest(salted, b"Client Key", algorithm)).digest()
+    parts = salt, stored_key, hmac.digest(salted, b"Server Key", algorithm)
+    return "{}${}:{}${}:{}".format(mechanism, upsertion.iterations, *(b64encode(each).decode() for each in parts))
+
+
+def _failure(request: Request, error: Exception) -> Response:
+    return {"error_code": request.code(error), "error_message": request.message(error)}
+
+
+HANDLERS: Handlers = {
+    DESCRIBE_USER_SCRAM_CREDENTIALS: describe_credentials,
+    ALTER_USER_SCRAM_CREDENTIALS: alter_credentials,
+}

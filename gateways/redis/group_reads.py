@@ -70,7 +70,8 @@ async def read_group(request: Request) -> Reply:
     await move_to_task()
     request.waits = True
     locks = request.session.shared(_BlockedReads).locks
-    turn = locks.setdefault((request.session.database, name, read.min_idle_ms, *streams), trio.StrictFIFOLock())
+    where = request.broker.names.name, request.session.database
+    turn = locks.setdefault((*where, name, read.min_idle_ms, *streams), trio.StrictFIFOLock())
     queued = turn.locked()
     with trio.move_on_after(left_s()) as waiting:
         await turn.acquire()

@@ -83,7 +83,7 @@ class _StreamCounts:
 
 async def dbsize(request: Request) -> Reply:
     session, broker = request.session, request.broker
-    if not broker.keys.is_unrestricted:
+    if broker.names.name or not broker.keys.is_unrestricted:
         return sum([len(page) async for page in _pages(request, [session.database])])
     await broker.keys.refresh()
     cached, version = session.shared(_StreamCounts), session.node.keys.changed

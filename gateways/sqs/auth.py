@@ -58,14 +58,17 @@ class Authenticator:
         except AwsError:
             self._auth.record_failure(request.http.peer_host, key.user, "credentials")
             raise
-        request.principal, request.broker = self._sessions.get(key.user) or self._open_session(key.user)
+        principal, opened = self._auth.accounts.principal(key.user), self._sessions.get(key.user)
+        request.principal, request.broker = (
+            opened if opened and opened[0] == principal else self._open_session(principal)
+        )
         request.http.user = key.user
 
-    def _open_session(self, user: str) -> tuple[Principal, BrokerSession]:
-        for deleted in [name for name in self._sessions if not self._auth.accounts.exists(name)]:
-            self._sessions.pop(deleted)[1].close()
-        principal = Principal(user)
-        opened = self._sessions[user] = principal, BrokerSession(self._node, principal, "")
+    def _open_session(self, principal: Principal) -> tuple[Principal, BrokerSession]:
+        user = principal.user
+        for stale in [name for name in self._sessions if name == user or not self._auth.accounts.exists(name)]:
+            self._sessions.pop(stale)[1].close()
+        opened = self._sessions[user] = principal, BrokerSession(self._node, principal, principal.namespace)
         return opened
 
 

@@ -69,7 +69,7 @@ def check_can_receive(queue: SqsQueue) -> None:
 
 
 def _visible(session: BrokerSession, name: str) -> TopicView | None:
-    return session.topology.topic(name) if session.topology.rights(name) else None
+    return session.topology.topic(name) if session.topology.rights(name) else session.topology.listed(name)
 
 
 def _settings(topic: TopicView) -> TopicSettings:

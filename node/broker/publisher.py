@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from cluster.auth.producer_ids import bind_producer_id
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
 from node.broker.resolver import NameResolver
@@ -39,9 +40,11 @@ class Publisher(BrokerService):
         self._partitioner = partitioner
         self._validator = BatchValidator(context.tasks)
 
-    def new_producer(self) -> Promise[tuple[int, int]]:
+    def new_producer(self, user: str = "") -> Promise[tuple[int, int]]:
         """Allocate (producer id, epoch) for an idempotent producer. Ids are never reused."""
-        return self._spawn("producer", self._metadata.new_producer())
+        return self._spawn("producer", self._metadata.new_producer()).map(
+            lambda new: (bind_producer_id(new[0], user), new[1])
+        )
 
     def publish(
         self,

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec import Struct, convert
 
+from cluster.auth.producer_ids import bind_producer_id
 from cluster.model.features import LEVEL_5, LEVEL_7, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
@@ -55,10 +56,16 @@ class BrokerTransactions(BrokerService):
         check_features(LEVEL_5, self._catalogue.features)
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
-        producer_id, _ = await self._metadata.new_producer()
+        producer_id = await self.new_producer_id(user)
         return await self._rpc.call(
-            self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms, user)
+            self._coordinator(name),
+            BeginTransactionRpc(name, producer_id, timeout_ms, user),
         ).wait()
+
+    async def new_producer_id(self, user: str) -> int:
+        """Older coordinators would keep a producer id when its transactional id passes to another user."""
+        producer_id, _ = await self._metadata.new_producer()
+        return bind_producer_id(producer_id, user) if self._catalogue.features >= LEVEL_7 else producer_id
 
     @spawned("join")
     async def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:

@@ -14,6 +14,7 @@ from msgspec import Raw, Struct, msgpack
 
 from node.redis_strings.operations import Value
 
+NAMESPACE_MARK = "\x1f"
 BUCKETS = 1 << 16
 _decode = msgpack.Decoder(dict[str, Value]).decode
 _split = msgpack.Decoder(dict[str, Raw]).decode
@@ -100,8 +101,18 @@ def is_expired(value: Value, now_ms: int) -> bool:
     return value.deadline_ms is not None and value.deadline_ms <= now_ms
 
 
+def string_prefix(namespace: str) -> str:
+    """Return the prefix of a namespace's stored names. The gateway escapes control characters in keys."""
+    return f"{NAMESPACE_MARK}{namespace}/" if namespace else ""
+
+
 def database_of(name: str) -> int:
-    """Return the number in the suffix `%db<number>`, which the Redis gateway adds outside database 0."""
+    """Return the number in the suffix `%db<number>`, which the Redis gateway adds outside database 0.
+
+    Strings outside the default namespace are counted apart, as -1.
+    """
+    if name.startswith(NAMESPACE_MARK):
+        return -1
     _, found, number = name.rpartition("%db")
     return int(number) if found and len(number) <= 2 and number.isascii() and number.isdigit() else 0
 

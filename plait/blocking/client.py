@@ -54,6 +54,7 @@ class Client(Wrapped[source.Client]):
     create_namespace = call(source.Client.create_namespace)
     namespaces = call(source.Client.namespaces)
     delete_namespace = call(source.Client.delete_namespace)
+    set_default_namespace = call(source.Client.set_default_namespace)
 
     @property
     def user(self) -> str:

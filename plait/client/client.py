@@ -46,6 +46,7 @@ from plait.client.users import (
     list_keys,
     put_user,
     revoke,
+    set_default_namespace,
     set_password,
 )
 from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
@@ -298,14 +299,20 @@ class Client:
         read: Patterns = (),
         write: Patterns = (),
         configure: Patterns = (),
+        view: Patterns = (),
+        group: Patterns = (),
+        create: Patterns = (),
         namespace: str | None = None,
     ) -> Sequence[dict[str, Any]]:
         """Add permissions in `namespace`, by default this client's, and return all of the user's permissions.
 
         A pattern matches whole names: a glob, or "re:" and a regular expression. Raises NotFound, BadRequest, or
         InUse if the namespace is new and would adopt existing queues (see `create_namespace`).
+
+        `view` allows listing and describing, and `create` creating. `group` reserves the matching groups for the
+        users who have such a pattern.
         """
-        return await grant(self._connection, user, namespace, read, write, configure)
+        return await grant(self._connection, user, namespace, read, write, configure, view, group, create)
 
     async def revoke(
         self,
@@ -314,14 +321,24 @@ class Client:
         read: Patterns | Omitted = Omitted.OMITTED,
         write: Patterns | Omitted = Omitted.OMITTED,
         configure: Patterns | Omitted = Omitted.OMITTED,
+        view: Patterns | Omitted = Omitted.OMITTED,
+        group: Patterns | Omitted = Omitted.OMITTED,
+        create: Patterns | Omitted = Omitted.OMITTED,
         namespace: str | None = None,
     ) -> Sequence[dict[str, Any]]:
         """Remove patterns that `grant` added, also from open connections, and return what remains.
 
-        If `read`, `write` and `configure` are all omitted, this removes everything in the namespace. An empty list
-        removes nothing. Raises NotFound if the user does not have one of the patterns.
+        If all patterns are omitted, this removes everything in the namespace. An empty list removes nothing.
+        Raises NotFound if the user does not have one of the patterns.
         """
-        return await revoke(self._connection, user, namespace, read, write, configure)
+        return await revoke(self._connection, user, namespace, read, write, configure, view, group, create)
+
+    async def set_default_namespace(self, user: str, namespace: str) -> None:
+        """Put a user's Kafka, SQS and Redis clients in a namespace, or with "" in the default one.
+
+        This closes the user's connections. Raises NotFound, or InUse as `grant` does.
+        """
+        await set_default_namespace(self._connection, user, namespace)
 
     async def create_namespace(self, name: str, *, adopt: bool = False) -> Sequence[str]:
         """Register a namespace, and return up to 100 of the existing queues and topics that now belong to it.

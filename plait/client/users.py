@@ -16,7 +16,12 @@ import anyio
 
 from plait.client.network.connection import Connection
 from plait.wire.errors import BadRequest
-from plait.wire.native.requests.permissions import GrantPermissions, RevokePermissions
+from plait.wire.native.requests.permissions import (
+    ChangeRights,
+    GrantPermissions,
+    RevokePermissions,
+    SetDefaultNamespace,
+)
 from plait.wire.native.requests.users import (
     CreateAccessKey,
     CreateUser,
@@ -115,10 +120,12 @@ class Omitted(Enum):
 async def grant(
     connection: Connection, user: str, namespace: str | None, *rights: Patterns
 ) -> Sequence[dict[str, Any]]:
-    """`rights` are the read, write and configure patterns."""
-    read, write, configure = map(_as_list, rights)
+    """`rights` are the read, write, configure, view, group and create patterns."""
+    read, write, configure, view, group, create = map(_as_list, rights)
     namespace = connection.namespace if namespace is None else namespace
     request = GrantPermissions(0, user, namespace, read, write, configure)
+    if view or group or create:
+        request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, False)
     return (await connection.request(lambda: request, Listed)).items
 
 
@@ -126,11 +133,19 @@ async def revoke(
     connection: Connection, user: str, namespace: str | None, *rights: Patterns | Omitted
 ) -> Sequence[dict[str, Any]]:
     """Like `grant`. Removes everything in the namespace only if all `rights` are omitted."""
-    read, write, configure = ([] if isinstance(each, Omitted) else _as_list(each) for each in rights)
+    read, write, configure, view, group, create = (
+        [] if isinstance(each, Omitted) else _as_list(each) for each in rights
+    )
     everything = all(isinstance(each, Omitted) for each in rights)
     namespace = connection.namespace if namespace is None else namespace
-    request = RevokePermissions(0, user, namespace, read, write, configure, everything)
+    request: GrantPermissions = RevokePermissions(0, user, namespace, read, write, configure, everything)
+    if view or group or create:
+        request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, True)
     return (await connection.request(lambda: request, Listed, idempotent=everything)).items
+
+
+async def set_default_namespace(connection: Connection, user: str, namespace: str) -> None:
+    await connection.request(lambda: SetDefaultNamespace(0, user, namespace), Empty)
 
 
 def _as_list(patterns: object) -> list[str]:

@@ -8,11 +8,13 @@ from node.broker import Grant
 from plait.wire import Buffer
 from plait.wire.native import responses
 from plait.wire.native.requests.permissions import (
+    ChangeRights,
     CreateNamespace,
     DeleteNamespace,
     GrantPermissions,
     ListNamespaces,
     RevokePermissions,
+    SetDefaultNamespace,
 )
 
 
@@ -24,6 +26,28 @@ def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
         session.reply(request.correlation, permissions.revoke(request.user, grant, request.everything))
     else:
         session.reply(request.correlation, permissions.grant(request.user, grant))
+
+
+@handles(ChangeRights)
+def change_rights(session: Session, request: ChangeRights, _: memoryview) -> None:
+    permissions, user = session.broker.permissions, request.user
+    grant = Grant(
+        request.namespace,
+        request.read,
+        request.write,
+        request.configure,
+        request.view,
+        request.group,
+        request.create,
+    )
+    changed = permissions.revoke(user, grant, False) if request.remove else permissions.grant(user, grant)
+    session.reply(request.correlation, changed)
+
+
+@handles(SetDefaultNamespace)
+def set_default_namespace(session: Session, request: SetDefaultNamespace, _: memoryview) -> None:
+    promise = session.broker.permissions.set_default_namespace(request.user, request.namespace)
+    session.reply_empty(request.correlation, promise)
 
 
 @handles(CreateNamespace)

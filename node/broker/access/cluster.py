@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from msgspec.structs import asdict
+from msgspec import to_builtins
 
 from node.broker.access.guard import GuardedService
 from node.broker.auth.permissions import Grant, NamespaceInfo, UserPermissions
@@ -63,10 +63,18 @@ class SessionUsers(GuardedService):
     def names(self) -> Promise[list[UserPermissions]]:
         self._guard.require_administrator("list users")
         grants_of = self._broker.permissions.grants_of
+        principal = self._guard.catalogue.accounts.principal
 
         def with_grants(users: list[UserInfo]) -> list[UserPermissions]:
             return [
-                UserPermissions(each.name, each.administrator, grants_of(each.name), each.tags, each.login)
+                UserPermissions(
+                    each.name,
+                    each.administrator,
+                    grants_of(each.name),
+                    each.tags,
+                    each.login,
+                    principal(each.name).namespace,
+                )
                 for each in users
             ]
 
@@ -77,6 +85,14 @@ class SessionUsers(GuardedService):
         self._require_self_or_administrator(name, "change another user's password")
         self._guard.log("change a password", name)
         return self._broker.users.set_password(name, password_hash)
+
+    def set_credential(self, name: str, mechanism: str, password_hash: str) -> Promise[None]:
+        self._guard.administer("change a SCRAM credential", name, mechanism=mechanism)
+        return self._broker.users.set_credential(name, mechanism, password_hash)
+
+    def credentials(self) -> Promise[dict[str, dict[str, int]]]:
+        self._guard.require_administrator("list SCRAM credentials")
+        return self._broker.users.credentials()
 
     def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
         self._guard.administer("promote a user" if administrator else "demote a user", name)
@@ -109,16 +125,20 @@ class SessionUsers(GuardedService):
 
 class SessionPermissions(GuardedService):
     def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
-        self._guard.administer("grant permissions", user, **asdict(grant))
+        self._guard.administer("grant permissions", user, **to_builtins(grant))
         return self._broker.permissions.grant(user, grant)
 
     def replace(self, user: str, grant: Grant) -> Promise[bool]:
-        self._guard.administer("set permissions", user, **asdict(grant))
+        self._guard.administer("set permissions", user, **to_builtins(grant))
         return self._broker.permissions.replace(user, grant)
 
     def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
-        self._guard.administer("revoke permissions", user, **asdict(grant), everything=everything)
+        self._guard.administer("revoke permissions", user, **to_builtins(grant), everything=everything)
         return self._broker.permissions.revoke(user, grant, everything)
+
+    def set_default_namespace(self, user: str, namespace: str) -> Promise[None]:
+        self._guard.administer("set a default namespace", user, namespace=namespace)
+        return self._broker.permissions.set_default_namespace(user, namespace)
 
     def namespaces(self) -> Promise[list[NamespaceInfo]]:
         self._guard.require_administrator("list namespaces")

@@ -14,16 +14,16 @@ class SessionOffsets(GuardedService):
     def commit(
         self, subscription: str, name: str, positions: Sequence[tuple[int, int]], seek_epoch: int
     ) -> Promise[None]:
-        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
         return self._broker.offsets.commit(subscription, key, positions, seek_epoch)
 
     def committed(self, subscription: str, name: str) -> Promise[list[tuple[int, int]]]:
-        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        key, subscription = self._guard.viewed_key(name), self._guard.names.qualify(subscription)
         return self._broker.offsets.committed(subscription, key)
 
 
 class SessionGroups(GuardedService):
-    """A member is known by its random id, which only users who may read all the group's topics can look up."""
+    """A member is known by its random id, and only its topics' readers and viewers can look that up."""
 
     def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
@@ -56,18 +56,19 @@ class SessionGroups(GuardedService):
         guard.require_login()
 
         def is_visible(group: GroupSummary) -> bool:
-            is_shared = guard.names.has(group.name) and guard.may_share("read", group.name)
-            return is_shared and all(guard.may(topic, "read") for topic in group.topics)
+            return guard.names.has(group.name) and guard.may_view_group(group.name, group.topics)
 
         return guard.localized(self._broker.groups.names().map(lambda found: [*filter(is_visible, found)]))
 
     def describe(self, group: str) -> Promise[GroupInfo]:
+        key = self._guard.viewed_group_key(group)
+
         def check(found: GroupInfo) -> GroupInfo:
-            if not self._guard.unrestricted and not all(self._guard.may(t.name, "read") for t in found.topics):
+            if not self._guard.may_view_group(key, (each.name for each in found.topics)):
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return found
 
-        return self._guard.localized(self._broker.groups.describe(self._key(group)).map(check))
+        return self._guard.localized(self._broker.groups.describe(key).map(check))
 
     def _key(self, group: str) -> str:
         return self._guard.shared_key("read", "group", group)

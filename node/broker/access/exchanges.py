@@ -72,7 +72,7 @@ class SessionExchanges(GuardedService):
         return listed.map(lambda found: [*map(self._localized, found)])
 
     def find_bindings(self, source: str | None, to: str, destination: str | None) -> Iterator[BindingInfo]:
-        """Yield bindings of the exchanges that the user may read or monitors, from this node's catalogue.
+        """Yield bindings of the exchanges that the user may read, view or monitor, from this node's catalogue.
 
         None stands for any source or destination. `to` is the type of the destination.
         """
@@ -80,7 +80,7 @@ class SessionExchanges(GuardedService):
         guard.require_login()
         key = guard.names.qualify(destination) if destination and to == "queue" else destination
         for each in self._broker.exchanges.find_bindings(self._namespace, source, to, key):
-            if self.may_list(each.source) if guard.monitors else self.may(each.source, "read"):
+            if self.may_list(each.source) if guard.monitors else self.may(each.source, "read", "view"):
                 yield self._localized(each)
 
     def _localized(self, binding: BindingInfo) -> BindingInfo:

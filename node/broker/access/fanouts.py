@@ -12,7 +12,7 @@ from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import Exchange
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.auth.access_control import ANY_RIGHT, Right
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
 from plait.wire.batch.builder import Headers
@@ -60,7 +60,7 @@ class SessionFanouts(GuardedService):
             attributes = {**attributes, DEAD_LETTER: self._guard.key("write", dead_letter)}
         return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
 
-    def names(self, rights: Sequence[Right] = RIGHTS) -> list[str]:
+    def names(self, rights: Sequence[Right] = ANY_RIGHT) -> list[str]:
         """List the fanout exchanges on which the user has any of `rights`, sorted."""
         self._guard.require_login()
         exchanges = self._definitions.exchanges.all(self._definitions.hosts.name_of(self._namespace))
@@ -77,7 +77,8 @@ class SessionFanouts(GuardedService):
 
     def bindings(self, name: str) -> dict[str, Mapping[str, str]]:
         """Return the attributes of each binding without a key or arguments, by queue. Raises NotFound."""
-        self._exchanges.require("read", name)
+        if not self._exchanges.may(name, "view"):
+            self._exchanges.require("read", name)
         host, table = self._find(name).host, self._definitions.exchanges
         return {
             self._guard.names.unqualify(each.destination): table.attributes.get((host, name, each.destination))
@@ -116,7 +117,7 @@ class SessionFanouts(GuardedService):
         return self._broker.exchange_publisher.publish_each(name, messages, client)
 
     def _find(self, name: str) -> Exchange:
-        if not self._exchanges.may(name, *RIGHTS):
+        if not self._exchanges.may(name, *ANY_RIGHT):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
         found = find_exchange(self._guard.catalogue, self._namespace, name)
         if found is None or not _is_fanout(found):

@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import fnmatch
 import re
+from collections.abc import Iterable
+from struct import Struct
 from typing import Any, NoReturn, TypeVar
 
 from cluster.auth.accounts import MONITORING
+from cluster.auth.producer_ids import is_foreign, owner_tag
 from node.broker.access.localize import localize
-from node.broker.auth.access_control import RIGHTS, AccessControl, Right
+from node.broker.auth.access_control import ANY_RIGHT, AccessControl, Right
 from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
+from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 NAMES_CACHED = 1_024
 """Maximum allowed names that a session caches for each right."""
 GRANT_ADVICE = "ask an administrator to add it with `plait user grant`"
+_PRODUCER_ID = Struct(">43xq")
+"""Reads the producer id from the header of a batch."""
 _EVERY_NAME = (fnmatch.translate("*"), ".*", "^.*", "^.*$")
 
 
@@ -33,9 +39,11 @@ class Guard:
         self.catalogue = control.catalogue
         self._control = control
         self._monitoring = monitoring
-        self._allowed: dict[Right, dict[str, str]] = {right: {} for right in RIGHTS}  # keys by name
+        self._allowed: dict[Right, dict[str, str]] = {right: {} for right in ANY_RIGHT}  # keys by name
+        self._groups: dict[str, str] = {}  # keys by name
+        self._producer_tag = owner_tag(user)
         self._polls: dict[Promise[Any], str] = {}
-        self._attachments: dict[Attachment, str] = {}
+        self._attachments: dict[Attachment, tuple[str, str]] = {}
 
     @property
     def unrestricted(self) -> bool:
@@ -48,9 +56,9 @@ class Guard:
 
     def may_list(self, key: str) -> bool:
         """Return whether lists show a name. For a monitor, any permission in its namespace is enough."""
-        if self.is_granted(key, *RIGHTS):
+        if self.is_granted(key, *ANY_RIGHT):
             return True
-        return self.monitors and any(self.may_share(right, key) for right in RIGHTS)
+        return self.monitors and any(self.may_share(right, key) for right in ANY_RIGHT)
 
     def key(self, right: Right, name: str) -> str:
         """Return the key of a queue or topic on which the user has `right`."""
@@ -67,13 +75,38 @@ class Guard:
     def visible_key(self, name: str) -> str:
         """Return the key of a queue or topic on which the user has any right."""
         key = self.names.qualify(name)
-        if not self.may(key, *RIGHTS):
+        if not self.may(key, *ANY_RIGHT):
             self._refuse_name("read, write or configure", key)
         return key
 
+    def group_key(self, name: str) -> str:
+        """Return the key of a group or subscription, unless it is reserved for other users."""
+        key = self._groups.get(name)
+        if key is None:
+            key = self.names.qualify(name)
+            self._require_group(key)
+            if len(self._groups) >= NAMES_CACHED:
+                self._groups.clear()
+            self._groups[name] = key
+        return key
+
+    def viewed_group_key(self, name: str) -> str:
+        """Return the key of a group that is only described. The caller checks its topics."""
+        key = self.names.qualify(name)
+        return key if self.may_view_group(key, ()) else self.shared_key("read", "group", name)
+
+    def may_view_group(self, key: str, topics: Iterable[str]) -> bool:
+        is_shared = self.may_share("read", key) or self.may_share("view", key)
+        return is_shared and all(self.may(topic, "read", "view") for topic in topics)
+
+    def viewed_key(self, name: str) -> str:
+        """Return the key of a topic whose consumers' progress the user may see."""
+        key = self.names.qualify(name)
+        return key if self.may(key, "view") else self.key("read", name)
+
     def shared_key(self, right: Right, kind: str, name: str) -> str:
         """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
-        key = self.names.qualify(name)
+        key = self.group_key(name) if kind == "group" else self.names.qualify(name)
         if not self.may_share(right, key):
             self.refuse(
                 f"{right} permission on any name in {self._describe_namespace(key)}, which {kind} "
@@ -92,8 +125,20 @@ class Guard:
 
     def require_producer(self) -> None:
         """Check that the user may publish somewhere. A reader may, to reply queues."""
-        if not self.unrestricted and all(right == "configure" for _, right in self._control.rules(self.user)):
+        if not self.unrestricted and not any(
+            right in ("read", "write") for _, right in self._control.rules(self.user)
+        ):
             self.refuse("write permission")
+
+    def require_own_producer(self, producer_id: int) -> None:
+        if is_foreign(producer_id, self._producer_tag) and not self.unrestricted:
+            self.refuse(f"right to producer id {producer_id}, which is another user's", "request a new id")
+
+    def publish_key(self, name: str, batch: Buffer) -> str:
+        """Return the key to publish a batch to. The broker refuses a batch that is too short for the check."""
+        if self.user and len(batch) >= _PRODUCER_ID.size:
+            self.require_own_producer(_PRODUCER_ID.unpack_from(batch)[0])
+        return self.key("write", name)
 
     def require_administrator(self, action: str) -> None:
         if not self.unrestricted:
@@ -167,30 +212,36 @@ class Guard:
             promise.when_abandoned(lambda: self._forget_poll(promise))
         return promise
 
-    def watch_attachment(self, key: str, attachment: Attachment) -> None:
-        """End a consumer, and requeue its messages, if the user loses read permission on `key`."""
+    def watch_attachment(self, key: str, attachment: Attachment, group: str = "") -> None:
+        """End a consumer, and requeue its messages, if the user loses read permission on `key`, or its group."""
         self._attachments = {each: read for each, read in self._attachments.items() if not each.closed}
-        self._attachments[attachment] = key
-        if error := self._read_error(key):  # revoked while attaching
+        self._attachments[attachment] = key, group
+        if error := self._read_error(key, group):  # revoked while attaching
             attachment.close(error)
 
     def reconcile(self) -> None:
         """Drop cached decisions, and end the reads that are no longer allowed."""
         for allowed in self._allowed.values():
             allowed.clear()
+        self._groups.clear()
         for promise, key in list(self._polls.items()):
             if error := self._read_error(key):
                 promise.abandon(error)
-        for attachment, key in list(self._attachments.items()):
-            if not attachment.closed and (error := self._read_error(key)):
+        for attachment, keys in list(self._attachments.items()):
+            if not attachment.closed and (error := self._read_error(*keys)):
                 attachment.close(error)
 
     def _forget_poll(self, promise: Promise[Any]) -> None:
         self._polls.pop(promise, None)
 
-    def _read_error(self, key: str) -> PlaitError | None:
+    def _require_group(self, key: str) -> None:
+        if key and not self.is_granted(key, "group") and self._control.is_reserved(*self._owner(key)):
+            self._refuse_name("group", key)
+
+    def _read_error(self, key: str, group: str = "") -> PlaitError | None:
         try:
             self.require("read", key)
+            self._require_group(group)
         except (PermissionDenied, AuthenticationFailed) as error:
             return error
         return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import RIGHTS
+from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
 from node.monitoring.totals import in_slices
@@ -54,7 +54,7 @@ class SessionOverview(GuardedService):
         destinations = [
             self._localize(each)
             async for each in in_slices(clock, found.destinations)
-            if names.has(each.name) and guard.is_granted(each.name, *RIGHTS)
+            if names.has(each.name) and guard.is_granted(each.name, *ANY_RIGHT)
         ]
         groups = [
             replace(
@@ -64,9 +64,7 @@ class SessionOverview(GuardedService):
                 offsets=[replace(row, topic=names.unqualify(row.topic)) for row in each.offsets],
             )
             async for each in in_slices(clock, found.groups)
-            if names.has(each.name)
-            and guard.may_share("read", each.name)
-            and all(guard.may(topic, "read") for topic in each.topics)
+            if names.has(each.name) and guard.may_view_group(each.name, each.topics)
         ]
         return replace(found, destinations=destinations, groups=groups, traffic={})
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cluster.policies.policy import NO_POLICIES, AppliedPolicies, Policy, check_policy
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.auth.access_control import RIGHTS
+from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.facade import Broker
 from replication.runtime.promise import Promise, resolved
 
@@ -64,7 +64,7 @@ class SessionPolicies(GuardedService):
 
     def _require_member(self) -> None:
         guard = self._guard
-        if not guard.unrestricted and not any(guard.rules_here(right) for right in RIGHTS):
+        if not guard.unrestricted and not any(guard.rules_here(right) for right in ANY_RIGHT):
             guard.refuse(f"permission in namespace {guard.names.name!r}")
 
     def _require_manager(self, operator: bool) -> None:

@@ -11,7 +11,7 @@ from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
 from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.auth.access_control import RIGHTS
+from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.consume.filtered_fetch import FetchFrom
 from node.broker.consume.subscriptions import describe_subscription
 from node.broker.exchanges.dead_letter_router import exchange_leads_to
@@ -33,7 +33,7 @@ class SessionAdmin(GuardedService):
         key, settings = guard.visible_key(name), guard.names.qualify_settings(settings)
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if not (is_reply_queue and guard.may(key, "read")):
-            if not (guard.may(key, "configure") and _may_dead_letter(guard, key, settings)):
+            if not (guard.may(key, "configure", "create") and _may_dead_letter(guard, key, settings)):
                 return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
             guard.log(f"create {kind}", key)
         return guard.localized(self._broker.admin.create(kind, key, settings))
@@ -41,7 +41,8 @@ class SessionAdmin(GuardedService):
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         guard = self._guard
         if guard.catalogue.topic(key) is None:
-            guard.require("configure", key)
+            if not guard.may(key, "create"):
+                guard.require("configure", key)
             _require_dead_letter(guard, key, settings)
             guard.log(f"create {kind}", key)
             return self._broker.admin.create(kind, key, settings)
@@ -74,7 +75,7 @@ class SessionAdmin(GuardedService):
         guard.require_login()
 
         def is_visible(key: str) -> bool:
-            return guard.names.has(key) and guard.is_granted(key, *RIGHTS)
+            return guard.names.has(key) and guard.is_granted(key, *ANY_RIGHT)
 
         listed = self._broker.admin.names(kind, after_id, is_visible)  # so that a page is empty only at the end
         return guard.localized(listed.map(lambda found: [each for each in found if is_visible(each.name)]))
@@ -138,7 +139,7 @@ class SessionQueues(GuardedService):
 class SessionSubscriptions(GuardedService):
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
-        key, name = guard.key("read", topic), guard.names.qualify(name)
+        key, name = guard.key("read", topic), guard.group_key(name)
         settings = guard.names.qualify_settings(settings)
         if _may_dead_letter(guard, key, settings):
             return guard.localized(self._broker.subscriptions.subscribe(key, name, settings))
@@ -171,7 +172,7 @@ class SessionSubscriptions(GuardedService):
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> Promise[list[tuple[int, int]]]:
-        key, name = self._guard.key("read", topic), self._guard.names.qualify(name)
+        key, name = self._guard.key("read", topic), self._guard.group_key(name)
         self._guard.log("seek", key, subscription=name)
         return self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms)
 

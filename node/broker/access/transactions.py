@@ -1,6 +1,6 @@
 """A session's transactions. `BrokerTransactions` documents the operations.
 
-A transaction belongs to the user who began it. Another user needs write permission on its id to see, continue, end
+A transaction belongs to the user who began it. Another user needs write permission on its id to see, end
 or fence it. Once it has ended, any writer in the namespace may reuse the id.
 """
 
@@ -54,7 +54,8 @@ class SessionTransactions(GuardedService):
     def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Promise[Settled]:
-        name, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        name, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        self._guard.require_own_producer(key.producer_id)
         return self._in(
             key, lambda stored: self._broker.transactions.acknowledge(stored, name, partition, subscription, items)
         )
@@ -69,7 +70,8 @@ class SessionTransactions(GuardedService):
         positions: Sequence[tuple[int, int]],
         seek_epoch: int,
     ) -> Promise[None]:
-        name, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        name, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        self._guard.require_own_producer(key.producer_id)
         arguments = subscription, member, generation, name, positions, seek_epoch
         return self._in(key, lambda stored: self._broker.transactions.commit(stored, *arguments))
 

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Literal
+from typing import Literal, get_args
 
 import structlog
 
 from cluster.admission.limit_log import LimitLog
 from cluster.auth.accounts import ADMINISTRATOR
-from cluster.auth.patterns import compile_rules
+from cluster.auth.acls import rules_from_acls
+from cluster.auth.patterns import compile_rules, split_rules
+from cluster.auth.users import Permissions
 from cluster.catalogue.machine import Catalogue
 from plait.wire.errors import PermissionDenied
 from replication.runtime.environment import Clock
 
-Right = Literal["read", "write", "configure"]
+Right = Literal["read", "write", "configure", "view", "create", "group"]
 RIGHTS: tuple[Right, ...] = ("read", "write", "configure")
+ANY_RIGHT: tuple[Right, ...] = (*RIGHTS, "view", "create")
+"""The rights with which a user sees a queue, topic or exchange."""
 Rules = dict[tuple[str, Right], list[re.Pattern[str]]]
 """One user's compiled patterns by (namespace, right). No list is empty."""
 
@@ -41,11 +45,13 @@ class AccessControl:
         """Where sessions record the refusals of limits that belong to no partition."""
         self._clock = clock
         self._rules: dict[str, Rules] = {}
+        self._reserved: dict[str, list[re.Pattern[str]]] = {}  # all users' group patterns, by namespace
         self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)
 
     def reconcile(self) -> None:
         """Apply a change of users, permissions or namespaces to all open sessions."""
         self._rules.clear()
+        self._reserved.clear()
         for listener in list(self.listeners):
             listener()
 
@@ -67,7 +73,7 @@ class AccessControl:
     def is_member(self, user: str, namespace: str) -> bool:
         """Return whether the user has any permission in a namespace."""
         restricted = self.enforced() and not self.is_administrator(user)
-        return not restricted or any((namespace, right) in self.rules(user) for right in RIGHTS)
+        return not restricted or any((namespace, right) in self.rules(user) for right in ANY_RIGHT)
 
     def is_administrator(self, user: str) -> bool:
         found = self.catalogue.definitions.users.get(user)
@@ -84,10 +90,20 @@ class AccessControl:
             rules = self._rules[user] = {
                 (definitions.hosts.find(host).namespace, right): compiled
                 for host, granted in definitions.users.permissions_of(user).items()
-                for right in RIGHTS
-                if (compiled := compile_rules(getattr(granted, right)))
+                for right in get_args(Right)
+                if (compiled := _compile(granted, right))
             }
         return rules
+
+    def is_reserved(self, namespace: str, group: str) -> bool:
+        """Return whether some user has a group pattern that matches."""
+        rules = self._reserved.get(namespace)
+        if rules is None:
+            definitions = self.catalogue.definitions
+            host = definitions.hosts.of_namespace(namespace)
+            granted = definitions.users.permissions_in(host.name) if host is not None else []
+            rules = self._reserved[namespace] = [rule for each in granted for rule in _compile(each, "group")]
+        return any(rule.fullmatch(group) for rule in rules)
 
     def log_action(self, user: str, action: str, **fields: object) -> None:
         _logger.info("administrative request", user=user, action=action, **fields)
@@ -102,3 +118,8 @@ class AccessControl:
         self._refusals[user] = until_ns, count + 1
         if count < REFUSALS_LOGGED:
             _logger.warning("permission denied", user=user, reason=reason, suppressed=suppressed)
+
+
+def _compile(granted: Permissions, right: Right) -> list[re.Pattern[str]]:
+    rules = split_rules(getattr(granted, right)) + rules_from_acls(split_rules(granted.acls), right)
+    return compile_rules("\n".join(rules))

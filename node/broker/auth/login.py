@@ -51,7 +51,7 @@ class Authenticator(BrokerService):
         """The completed logins of open connections."""
         self._throttle = LoginThrottle()
         self._is_enabled_here = False
-        self._mechanism: Any = None
+        self._mechanisms: dict[str, Any] = {}
         self._hashing = trio.Lock()
         self._verified: dict[str, tuple[bytes, tuple[str, ...]]] = {}
         """A keyed digest of each user's last correct password and its hashes, which saves hashing it again."""
@@ -114,10 +114,10 @@ class Authenticator(BrokerService):
 
     # called by Login
 
-    async def mechanism(self) -> Any:
-        if self._mechanism is None:
-            self._mechanism = await self._tasks.offload("auth", _import_mechanism)
-        return self._mechanism
+    async def mechanism(self, name: str) -> Any:
+        if name not in self._mechanisms:
+            self._mechanisms[name] = await self._tasks.offload("auth", partial(_import_mechanism, name))
+        return self._mechanisms[name]
 
     async def catch_up(self) -> bool:
         """Wait for all committed changes to users. Return False if they cannot be confirmed."""
@@ -200,7 +200,17 @@ class Authenticator(BrokerService):
 class Login:
     """The authentication state of one connection. After any error, the gateway must close the connection."""
 
-    __slots__ = ("_auth", "_current", "_hashes", "_on_revoked", "_scram", "_user", "principal", "source")
+    __slots__ = (
+        "_auth",
+        "_current",
+        "_hashes",
+        "_mechanism",
+        "_on_revoked",
+        "_scram",
+        "_user",
+        "principal",
+        "source",
+    )
 
     def __init__(self, auth: Authenticator, source: str, on_revoked: Callable[[str], None]) -> None:
         self.principal: Principal = ANONYMOUS
@@ -210,6 +220,7 @@ class Login:
         self._user = ""
         self._hashes: tuple[str, ...] = ()
         """The login is valid while the user has one of these password hashes."""
+        self._mechanism = MECHANISM
         self._scram: Any = None
         self._current = False
         """Whether the user table was known to be up to date when the challenge was made."""
@@ -228,8 +239,9 @@ class Login:
             )
         self._auth.logins[self] = None
 
-    def start_scram(self, client_first: str) -> Promise[str]:
+    def start_scram(self, client_first: str, mechanism: str = MECHANISM) -> Promise[str]:
         """Return the challenge (server-first-message). Unknown users get one too."""
+        self._mechanism = mechanism
         return spawn(self._auth.tasks, "broker/login", self._challenge(client_first))
 
     def finish_scram(self, client_final: str) -> str:
@@ -270,6 +282,8 @@ class Login:
             reason = "authentication was turned on"
         elif self._user and not self._hash_is_valid():
             reason = f"user {self._user!r} was deleted or has a new password"
+        elif self._user and self.principal != self._auth.accounts.principal(self._user):
+            reason = f"user {self._user!r} has a new default namespace"
         else:
             return
         self.close()
@@ -280,12 +294,12 @@ class Login:
 
     async def _challenge(self, client_first: str) -> str:
         auth = self._auth
-        scram = (await auth.mechanism()).make_server(self._look_up)
+        scram = (await auth.mechanism(self._mechanism)).make_server(self._look_up)
         await self._catch_up()
         fits = len(client_first.encode()) <= CLIENT_FIRST_BYTES_MAX
         if not (fits and _accepts(scram.set_client_first, client_first)):
             auth.record_failure(self.source, "", "credentials")
-            raise BadRequest(f"expected a {MECHANISM} client-first-message without channel binding")
+            raise BadRequest(f"expected a {self._mechanism} client-first-message without channel binding")
         self._scram = scram
         return str(scram.get_server_first())
 
@@ -296,7 +310,7 @@ class Login:
     def _admit(self) -> None:
         self._auth.record_success(self.source, self._user)
         self._auth.logins[self] = None
-        self.principal = Principal(self._user)
+        self.principal = self._auth.accounts.principal(self._user)
 
     def _refusal(self) -> PlaitError:
         if self._current:
@@ -307,13 +321,15 @@ class Login:
 
     def _look_up(self, user: str) -> tuple[Any, ...]:
         accounts = self._auth.accounts
-        stored = accounts.password_hash(user)
+        stored = accounts.password_hash(user, self._mechanism)
         self._user, self._hashes = user, (stored,) if is_scram(stored) else ()
-        fallback = decoy(accounts.decoy_key, user)  # for every user, so that the timing is similar
-        return astuple(parse_hash(stored) if self._hashes else fallback)
+        fallback = decoy(
+            accounts.decoy_key, user, self._mechanism
+        )  # for every user, so that the timing is similar
+        return astuple(parse_hash(stored, self._mechanism) if self._hashes else fallback)
 
     def _hash_is_valid(self) -> bool:
-        return self._auth.accounts.password_hash(self._user) in self._hashes
+        return self._auth.accounts.password_hash(self._user, self._mechanism) in self._hashes
 
 
 def _check_scram(password: str, stored: str, verifier: Verifier) -> tuple[str, ...]:
@@ -333,10 +349,10 @@ def _check_imported(password: str, stored: str, salt: bytes) -> tuple[str, ...]:
     return hashes if matches_imported(password, stored) else ()
 
 
-def _import_mechanism() -> Any:
+def _import_mechanism(name: str) -> Any:
     from scramp import ScramMechanism  # type: ignore[import-untyped]  # no stubs
 
-    return ScramMechanism(MECHANISM)
+    return ScramMechanism(name)
 
 
 def _allow_repeated_nonce(scram: Any, client_final: str) -> None:

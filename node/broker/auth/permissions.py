@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from cluster.auth.patterns import join_rules, split_rules
 from cluster.exchanges.virtual_hosts import VirtualHost
-from cluster.model.account_commands import ChangePermissions
+from cluster.model.account_commands import ChangePermissions, ChangeRights, SetDefaultNamespace
 from cluster.model.definition_commands import (
     ClearPermissions,
     CreateVirtualHost,
@@ -17,7 +17,6 @@ from cluster.model.definition_commands import (
     SetPermissions,
 )
 from cluster.model.names import check_namespace
-from node.broker.auth.access_control import RIGHTS
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import BadRequest, InUse, NameInvalid, NotFound
 from plait.wire.names import ESCAPE
@@ -30,22 +29,34 @@ ADOPTED_LISTED = 100
 """Maximum adopted names in a response, so that it fits in a frame header."""
 
 
-class Grant(Struct, frozen=True):
+class Grant(Struct, frozen=True, omit_defaults=True):
     """Patterns for each right in one namespace; "" is the default namespace."""
 
     namespace: str
     read: Sequence[str]
     write: Sequence[str]
     configure: Sequence[str]
+    view: Sequence[str] = ()
+    group: Sequence[str] = ()
+    create: Sequence[str] = ()
+    acls: Sequence[str] = ()
+
+    def patterns(self) -> dict[str, str]:
+        """Return the stored form of each right that has rules. Raises BadRequest."""
+        return {right: join_rules(rules) for right in GRANTED if (rules := getattr(self, right))}
 
 
-class UserPermissions(Struct, frozen=True):
+GRANTED = Grant.__struct_fields__[1:]
+
+
+class UserPermissions(Struct, frozen=True, omit_defaults=True):
     name: str
     administrator: bool
     permissions: list[Grant]
     tags: list[str]
     login: str
     """See `UserInfo`."""
+    default_namespace: str = ""
 
 
 class NamespaceInfo(Struct, frozen=True):
@@ -61,14 +72,18 @@ class PermissionAdmin(BrokerService):
         """Return a user's permissions from the local catalogue."""
         definitions = self._catalogue.definitions
         return [
-            Grant(definitions.hosts.find(host).namespace, *(split_rules(getattr(each, right)) for right in RIGHTS))
+            Grant(
+                definitions.hosts.find(host).namespace,
+                *map(split_rules, (each.read, each.write, each.configure)),
+                *(split_rules(rules) or () for rules in (each.view, each.group, each.create, each.acls)),
+            )
             for host, each in definitions.users.permissions_of(user).items()
         ]
 
     @spawned("grant")
     async def grant(self, user: str, grant: Grant) -> list[Grant]:
         """Add patterns, registering the namespace if that adopts nothing. Return all the user's permissions."""
-        if not join_rules([*grant.read, *grant.write, *grant.configure]):
+        if not grant.patterns():
             raise BadRequest("a grant needs a read, write or configure pattern, such as '*'; nothing was changed")
         await self._find_user(user)
         if grant.namespace:
@@ -94,6 +109,14 @@ class PermissionAdmin(BrokerService):
         await self._metadata.submit_nowait(ClearPermissions(self._host(grant.namespace).name, user, 0)).wait()
         return self.grants_of(user)
 
+    @spawned("set default namespace")
+    async def set_default_namespace(self, user: str, namespace: str) -> None:
+        """Register the namespace if that adopts nothing. The user's connections are closed."""
+        await self._find_user(user)
+        if namespace:
+            await self._create_namespace(namespace, False)
+        await self._metadata.submit_nowait(SetDefaultNamespace(user, namespace, 0)).wait()
+
     @spawned("namespaces")
     async def namespaces(self) -> list[NamespaceInfo]:
         await self._metadata.read_barrier()
@@ -115,6 +138,10 @@ class PermissionAdmin(BrokerService):
         host = self._host(name)
         if keys := self._keys(f"{name}.") + self._keys(f"{ESCAPE}{name}.") if name else []:
             raise InUse(f"namespace {name!r} was not deleted: delete {_listing(keys)} first")
+        if users := [
+            each.name for each in self._catalogue.definitions.users.all() if name and each.namespace == name
+        ]:
+            raise InUse(f"namespace {name!r} was not deleted: it is the default namespace of {_listing(users)}")
         await self._metadata.submit_nowait(DeleteVirtualHost(host.name, 0)).wait()
 
     async def _find_user(self, user: str) -> None:
@@ -123,8 +150,11 @@ class PermissionAdmin(BrokerService):
             raise NotFound(f"there is no user {user!r:.300}; nothing was changed: create the user first")
 
     async def _change(self, user: str, grant: Grant, remove: bool) -> list[Grant]:
-        configure, write, read = map(join_rules, (grant.configure, grant.write, grant.read))
-        command = ChangePermissions(self._host(grant.namespace).name, user, remove, configure, write, read, 0)
+        host, patterns = self._host(grant.namespace).name, grant.patterns()
+        command: ChangeRights | ChangePermissions = ChangeRights(host, user, remove, patterns, 0)
+        if patterns.keys() <= set(older := ("configure", "write", "read")):  # works below feature level 7
+            configure, write, read = (patterns.get(right, "") for right in older)
+            command = ChangePermissions(host, user, remove, configure, write, read, 0)
         await self._metadata.submit_nowait(command).wait()
         return self.grants_of(user)
 

@@ -9,7 +9,15 @@ from msgspec import Struct
 
 from cluster.auth.access_keys import check_key
 from cluster.auth.accounts import ADMINISTRATOR
-from cluster.auth.passwords import check_hash, check_new_hash, derived_salt, is_imported, is_scram, parse_hash
+from cluster.auth.passwords import (
+    SHA_512,
+    check_hash,
+    check_new_hash,
+    derived_salt,
+    is_imported,
+    is_scram,
+    parse_hash,
+)
 from cluster.model.account_commands import (
     AccountCommand,
     ChangeAdministrator,
@@ -19,11 +27,12 @@ from cluster.model.account_commands import (
     DeleteAccessKey,
     DeleteAccount,
     PutAccount,
+    SetCredential,
 )
 from cluster.model.field_tables import check_short_text
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
-from plait.wire.passwords import hash_password, normalize
+from plait.wire.passwords import MECHANISM, hash_password, normalize
 from replication.runtime.promise import Promise
 
 
@@ -80,6 +89,25 @@ class UserAdmin(BrokerService):
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
         command = ChangePassword(name, check_new_hash(password_hash), self._clock.wall_ms())
         return self._spawn("set password", self._submit(command))
+
+    @spawned("set credential")
+    async def set_credential(self, name: str, mechanism: str, password_hash: str) -> None:
+        """Set or remove the verifier of one SCRAM mechanism. Setting it creates a missing user."""
+        await self._check_name(name)
+        await self._submit(SetCredential(name, mechanism, password_hash, self._clock.wall_ms()))
+
+    @spawned("list credentials")
+    async def credentials(self) -> dict[str, dict[str, int]]:
+        """Return the iterations of each SCRAM verifier, by user and mechanism."""
+        await self._metadata.read_barrier()
+        return {
+            user.name: {
+                mechanism: parse_hash(stored, mechanism).iterations
+                for mechanism, stored in ((MECHANISM, user.password), (SHA_512, user.password_sha512))
+                if is_scram(stored)
+            }
+            for user in self._catalogue.definitions.users.all()
+        }
 
     def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
         """Promote or demote a user. Fails with NotFound, or InUse for the last administrator."""

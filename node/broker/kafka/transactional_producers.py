@@ -85,7 +85,7 @@ class TransactionalProducers(BrokerService):
         check_transaction_name(name)
         self._transactions.check_timeout(timeout_ms, 1)
         coordinator = self._coordinator(name)
-        producer_id, _ = await self._metadata.new_producer()
+        producer_id = await self._transactions.new_producer_id(user)
         command = InitProducer(name, producer_id, timeout_ms, *held, user, coordinator.wall_ms())
         return await coordinator.transactions.start(command).wait()
 

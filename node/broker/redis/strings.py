@@ -1,4 +1,4 @@
-"""Redis strings, by their names in the default namespace.
+"""Redis strings, by their names in the default namespace, or else with their `string_prefix`.
 
 Below feature level 7 they are in the catalogue. The first write at level 7 creates their Raft group and moves them
 there. Call `KeyService.refresh` before an operation, and leave out the names that belong to topics.
@@ -22,7 +22,7 @@ from cluster.model.redis_key_commands import ChangeKeys, MoveStrings
 from node.broker.redis.keys import KeyService
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.publish import PUBLISH_WAIT_MS
-from node.redis_strings.index import bucket_of, database_of
+from node.redis_strings.index import bucket_of, database_of, string_prefix
 from node.redis_strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
 from node.redis_strings.operations import NAMES_MAX as NAMES_MAX
 from node.redis_strings.operations import REPLY_BYTES_MAX as REPLY_BYTES_MAX
@@ -207,7 +207,10 @@ class StringService(BrokerService):
         replica, time_slice = self._replicas.string_replica, TimeSlice(self._clock)
         for topic in topics:
             name = self.name_of(topic.name)
-            if replica is not None and self.key_of(name) == topic.name and replica.state.index.get(name):
+            if self.key_of(name) != topic.name:
+                namespace, _, name = name.partition(".")
+                name = string_prefix(namespace) + name
+            if replica is not None and replica.state.index.get(name):
                 with suppress(PlaitError):  # the next leader tries again
                     await self._metadata.read_barrier()
                     if (state := self._keys.peek(topic.name)) and not state.is_expired:

@@ -1,4 +1,4 @@
-"""`plait user grant` and `plait user revoke`."""
+"""`plait user grant`, `revoke` and `set-namespace`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 
 RIGHTS = ("read", "write", "configure")
+RARE_COLUMNS = ("view", "group", "create", "acls", "default_namespace")
+"""Shown only if in use."""
 Patterns = Annotated[tuple[str, ...], Parameter(metavar="PATTERN", negative="", show_default=False)]
 
 
@@ -23,6 +25,9 @@ def grant(
     read: Patterns = (),
     write: Patterns = (),
     configure: Patterns = (),
+    view: Patterns = (),
+    group: Patterns = (),
+    create: Patterns = (),
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Add permissions in the namespace given by --namespace.
@@ -40,12 +45,24 @@ def grant(
         Allow publishing.
     configure
         Allow creating, changing and deleting.
+    view
+        Allow only listing and describing, including lag.
+    group
+        Allow joining these groups and subscriptions, and refuse all users without such a pattern.
+    create
+        Allow only creating.
     """
-    if not (read or write or configure):
+    if not (read or write or configure or view or group or create):
         return usage_error("give --read, --write or --configure with a pattern, such as --read '*'")
 
     async def work(client: Client) -> None:
-        _report(options, name, await client.grant(name, read=read, write=write, configure=configure))
+        _report(
+            options,
+            name,
+            await client.grant(
+                name, read=read, write=write, configure=configure, view=view, group=group, create=create
+            ),
+        )
 
     return with_client(options, work)
 
@@ -59,6 +76,9 @@ async def revoke(
     read: Patterns = (),
     write: Patterns = (),
     configure: Patterns = (),
+    view: Patterns = (),
+    group: Patterns = (),
+    create: Patterns = (),
     options: Options = DEFAULT_OPTIONS,
 ) -> None:
     """Remove permissions in the namespace given by --namespace; without patterns, all of them.
@@ -73,11 +93,41 @@ async def revoke(
         Write pattern to remove.
     configure
         Configure pattern to remove.
+    view
+        View pattern to remove.
+    group
+        Group pattern to remove.
+    create
+        Create pattern to remove.
     """
-    if read or write or configure:
-        _report(options, name, await client.revoke(name, read=read, write=write, configure=configure))
+    if read or write or configure or view or group or create:
+        _report(
+            options,
+            name,
+            await client.revoke(
+                name, read=read, write=write, configure=configure, view=view, group=group, create=create
+            ),
+        )
     else:
         _report(options, name, await client.revoke(name))
+
+
+@connected
+async def set_namespace(client: Client, name: str, default: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+    """Set the namespace of a user's Kafka, SQS and Redis clients, and close its connections.
+
+    Parameters
+    ----------
+    name
+        User name.
+    default
+        The namespace, or '' for the default namespace.
+    """
+    await client.set_default_namespace(name, default)
+    if options.json:
+        print_json({"name": name, "default_namespace": default})
+    else:
+        print(f"Kafka, SQS and Redis clients of {name!r} now use the namespace {default or '(default)'}")
 
 
 def print_users(users: Sequence[Mapping[str, Any]]) -> None:
@@ -87,7 +137,7 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
         for user in users
         for row in _rows(user["permissions"]) or [{}]
     ]
-    print_table(rows, ("name", "administrator", "namespace", *RIGHTS, "login", "tags"))
+    print_table(rows, ("name", "administrator", "namespace", *_columns(rows), "login", "tags"))
     if any(user.get("login") == "imported" for user in users):
         print(
             "A user with an imported login cannot use SCRAM, which the SDK and this command need, until it\n"
@@ -99,11 +149,17 @@ def _report(options: Options, user: str, permissions: Sequence[Mapping[str, Any]
     if options.json:
         print_json({"name": user, "permissions": permissions})
     else:
-        print_table(_rows(permissions), ("namespace", *RIGHTS), f"permissions of {user}")
+        rows = _rows(permissions)
+        print_table(rows, ("namespace", *_columns(rows)), f"permissions of {user}")
+
+
+def _columns(rows: Sequence[Mapping[str, Any]]) -> list[str]:
+    return [*RIGHTS, *(key for key in RARE_COLUMNS if any(row.get(key) for row in rows))]
 
 
 def _rows(permissions: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     return [
-        {"namespace": each["namespace"] or "(default)", **{key: ", ".join(each[key]) or None for key in RIGHTS}}
+        {key: ", ".join(rules) or None for key, rules in each.items()}
+        | {"namespace": each["namespace"] or "(default)"}
         for each in permissions
     ]

@@ -11,7 +11,7 @@ from cyclopts import App, Parameter
 
 from plait import BadRequest, Client
 from plait.cli.commands import access_keys
-from plait.cli.commands.permissions import grant, print_users, revoke
+from plait.cli.commands.permissions import grant, print_users, revoke, set_namespace
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import connected, usage_error, with_client
@@ -20,6 +20,7 @@ from plait.password_file import read_password, read_password_file
 app = App(name="user", help="Manage users and their permissions.")
 app.command(grant)
 app.command(revoke)
+app.command(set_namespace)
 app.command(access_keys.app)
 
 PasswordFile = Annotated[

@@ -9,6 +9,7 @@ from msgspec import structs
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
+from node.broker.auth.access_control import Right
 from node.broker.kafka.classic_groups import Assignment, Caller, GroupReport, Joined, MemberProfile, Synced
 from replication.runtime.promise import Promise
 
@@ -16,9 +17,9 @@ T = TypeVar("T")
 
 
 class SessionClassicGroups(GuardedService):
-    """Joining, describing or deleting a group, or removing its members, needs read permission on all its topics.
+    """Joining or deleting a group, or removing its members, needs read permission on all its topics.
 
-    Other requests name a member by its random id, which only those users can look up.
+    Other requests name a member by its random id, which only those users and viewers can look up.
     """
 
     def issue_id(self, group: str, member_id: str) -> Promise[None]:
@@ -54,12 +55,15 @@ class SessionClassicGroups(GuardedService):
         return self._if_readable(group, lambda: self._broker.classic_groups.delete(key))
 
     def describe(self, group: str) -> Promise[GroupReport | None]:
+        return self._describe(group, "read", "view")
+
+    def _describe(self, group: str, *rights: Right) -> Promise[GroupReport | None]:
         def check(report: GroupReport | None) -> GroupReport | None:
-            if report is not None and not self._may_read(report):
+            if report is not None and not all(self._guard.may(topic, *rights) for topic in report.topics):
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return report and self._localize(report)
 
-        return self._broker.classic_groups.describe(self._key(group)).map(check)
+        return self._broker.classic_groups.describe(self._guard.viewed_group_key(group)).map(check)
 
     def coordinated_here(self) -> Promise[list[GroupReport]]:
         guard = self._guard
@@ -69,16 +73,13 @@ class SessionClassicGroups(GuardedService):
             return [
                 self._localize(each)
                 for each in reports
-                if guard.names.has(each.name) and guard.may_share("read", each.name) and self._may_read(each)
+                if guard.names.has(each.name) and guard.may_view_group(each.name, each.topics)
             ]
 
         return self._broker.classic_groups.coordinated_here().map(visible)
 
     def _key(self, group: str) -> str:
         return self._guard.shared_key("read", "group", group)
-
-    def _may_read(self, report: GroupReport) -> bool:
-        return all(self._guard.may(topic, "read") for topic in report.topics)
 
     def _localize(self, report: GroupReport) -> GroupReport:
         unqualify = self._guard.names.unqualify
@@ -97,5 +98,5 @@ class SessionClassicGroups(GuardedService):
             pending.then(promise.complete_from)
             promise.when_abandoned(pending.abandon)
 
-        self.describe(group).then(send)
+        self._describe(group, "read").then(send)
         return promise

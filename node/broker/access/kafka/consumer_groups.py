@@ -42,13 +42,13 @@ class SessionKafkaGroups(GuardedService):
         """Leaves out the topics that the user may not read, or that this node does not know."""
 
         def readable(found: FetchedOffsets) -> FetchedOffsets:
-            topics = set(filter(self._may_read, {each.topic_id for each in found.offsets}))
+            topics = set(filter(self._may_view, {each.topic_id for each in found.offsets}))
             return FetchedOffsets(
                 [each for each in found.offsets if each.topic_id in topics],
-                [each for each in found.unstable if self._may_read(each[0])],
+                [each for each in found.unstable if self._may_view(each[0])],
             )
 
-        return self._broker.kafka_groups.fetch(self._key(group), topic_ids).map(readable)
+        return self._broker.kafka_groups.fetch(self._guard.viewed_group_key(group), topic_ids).map(readable)
 
     def delete(self, group: str, partitions: dict[int, list[int]]) -> Promise[list[int]]:
         topics = [(topic_id, self.require_topic(topic_id), numbers) for topic_id, numbers in partitions.items()]
@@ -63,18 +63,18 @@ class SessionKafkaGroups(GuardedService):
     def describe(self, group: str) -> Promise[GroupDescription | None]:
         def check(found: GroupDescription | None) -> GroupDescription | None:
             topics = {topic for member in found.members for topic in member.topic_ids} if found else set()
-            if not self._guard.unrestricted and not all(map(self._may_read, topics)):
+            if not self._guard.unrestricted and not all(map(self._may_view, topics)):
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return found
 
-        return self._broker.kafka_groups.describe(self._key(group)).map(check)
+        return self._broker.kafka_groups.describe(self._guard.viewed_group_key(group)).map(check)
 
     def _key(self, group: str) -> str:
         return self._guard.shared_key("read", "group", group)
 
-    def _may_read(self, topic_id: int) -> bool:
+    def _may_view(self, topic_id: int) -> bool:
         topic = self._guard.catalogue.topic_by_id(topic_id)
-        return topic is not None and self._guard.may(topic.name, "read")
+        return topic is not None and self._guard.may(topic.name, "read", "view")
 
     def _match(self, names: list[str], regex: str) -> list[tuple[int, int]]:
         """A regex matches only the topics that the user may read."""

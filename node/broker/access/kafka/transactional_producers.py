@@ -30,15 +30,16 @@ class SessionProducers(GuardedService):
         await self._broker.producers.add_group(self._key(key), self._guard.names.qualify(group))
 
     async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
-        """The id's owner is unknown on the group's coordinator. A reader could commit these offsets anyway."""
+        """The group's coordinator does not know the transactional id's owner, but the producer id names it."""
         guard = self._guard
+        guard.require_own_producer(key.producer_id)
         name = guard.shared_key("write", "transaction", key.name)
         for topic_id in {each.topic_id for each in offsets}:
             topic = guard.catalogue.topic_by_id(topic_id)
             if topic is None:
                 guard.refuse(f"read permission on the topic with id {topic_id}")
             guard.require("read", topic.name)
-        committer = replace(committer, group=guard.names.qualify(committer.group))
+        committer = replace(committer, group=guard.group_key(committer.group))
         await self._broker.producers.commit(replace(key, name=name), committer, offsets)
 
     async def end(self, key: TransactionKey, committed: bool) -> None:

@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from cluster.catalogue.redis_keys import KeyOutcome
 from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.auth.access_control import ANY_RIGHT, Right
 from node.broker.redis.keys import KeyState
+from node.redis_strings.index import NAMESPACE_MARK, string_prefix
 from node.redis_strings.operations import Operation, Outcomes
 from replication.runtime.promise import Promise, spawn
 
@@ -36,7 +37,7 @@ class SessionKeys(GuardedService):
         guard = self._guard
         guard.require_login()
         for topic in self._broker.keys.topics_from(topic_id):
-            is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, *RIGHTS)
+            is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, *ANY_RIGHT)
             if is_visible and (state := self._broker.keys.peek(topic.name)):
                 yield guard.names.unqualify(topic.name), state
 
@@ -56,20 +57,30 @@ class SessionKeys(GuardedService):
                 guard.require("write", key)
             if reads:
                 guard.require("read", key)
-        self._broker.strings.check(operation)
+        self._broker.strings.check(self._stored(operation))
 
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
         for each in operations:
             self.check(each)
         await self._broker.keys.announce_removals()  # a topic of the name may have been deleted since `refresh`
-        return await self._broker.strings.run(operations)
+        return await self._broker.strings.run(list(map(self._stored, operations)))
+
+    def _stored(self, operation: Operation) -> Operation:
+        prefix = string_prefix(self._guard.names.name)
+        return replace(operation, names=[prefix + name for name in operation.names]) if prefix else operation
 
     async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
         """List one page of the strings on which the user has any right."""
         guard = self._guard
         guard.require_login()
-        cursor, names = await self._broker.strings.scan(cursor, count)
-        return cursor, [name for name in names if guard.is_granted(guard.names.qualify(name), *RIGHTS)]
+        cursor, stored = await self._broker.strings.scan(cursor, count)
+        prefix = string_prefix(guard.names.name)
+        names = (name.removeprefix(prefix) for name in stored if name.startswith(prefix))
+        return cursor, [
+            name
+            for name in names
+            if not name.startswith(NAMESPACE_MARK) and guard.is_granted(guard.names.qualify(name), *ANY_RIGHT)
+        ]
 
     async def count(self, database: int) -> int:
         self._guard.require_administrator("count all strings")

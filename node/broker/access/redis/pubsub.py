@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from node.broker.access.guard import Guard, GuardedService
-from node.broker.auth.access_control import RIGHTS
+from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.facade import Broker
 from node.broker.redis.glob import compile_glob
 from node.broker.redis.pubsub import Deliver, SubscriptionKind, check_name
@@ -80,7 +80,7 @@ class SessionPubSub(GuardedService):
         """Count subscribers by name, leaving out the names on which the user has no right."""
         self._guard.require_login()
         return self._broker.pubsub.count(self._guard.names.name, kind, names).map(
-            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *RIGHTS)})
+            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *ANY_RIGHT)})
         )
 
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:

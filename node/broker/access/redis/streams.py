@@ -72,10 +72,16 @@ class SessionStreamGroups(GuardedService):
 
     def open(self, name: str, group: bytes) -> StreamGroupHandle:
         """Each request of the handle checks the permission."""
-        return self._broker.stream_groups.open(lambda: self._guard.key("read", name), group)
+        group_name = group.decode(errors="replace")
+
+        def key() -> str:
+            self._guard.group_key(group_name)
+            return self._guard.key("read", name)
+
+        return self._broker.stream_groups.open(key, group)
 
     async def describe(self, name: str) -> GroupsInfo:
-        return await self._broker.stream_groups.describe(self._guard.key("read", name))
+        return await self._broker.stream_groups.describe(self._guard.viewed_key(name))
 
 
 class SessionStreamAdmin(GuardedService):
@@ -85,6 +91,7 @@ class SessionStreamAdmin(GuardedService):
         """Delete entries, after acknowledging them in `group` if it is given. Return an Outcome for each."""
         if group is not None:
             self._guard.key("read", name)
+            self._guard.group_key(group.decode(errors="replace"))
         key, outcomes = self._guard.key("configure", name), []
         for at in range(0, len(ids), STEP_ENTRIES):
             request_id = self._broker.stream_groups.next_request()

@@ -32,6 +32,24 @@ class RevokePermissions(GrantPermissions):
     """Whether to remove all patterns in the namespace, whichever are given."""
 
 
+@request(210, "CHANGE_RIGHTS")
+class ChangeRights(GrantPermissions):
+    """Like GRANT, or like REVOKE with `remove`, with all rights."""
+
+    view: Annotated[Sequence[str], _PATTERNS]
+    group: Annotated[Sequence[str], _PATTERNS]
+    create: Annotated[Sequence[str], _PATTERNS]
+    remove: bool
+
+
+@request(211, "SET_DEFAULT_NAMESPACE")
+class SetDefaultNamespace(Request):
+    """Set the namespace of a user's Kafka, SQS and Redis clients."""
+
+    user: str
+    namespace: str
+
+
 @request(97, "CREATE_NAMESPACE")
 class CreateNamespace(Request):
     """Register a namespace. The response is a map with the `adopted` queues and topics."""

@@ -2,14 +2,20 @@
 
 import pytest
 
+from cluster.auth.users import Permissions
+from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import (
     ChangePassword,
+    ChangeRights,
     CreateAccount,
     EnableAuthentication,
     PutAccount,
+    SetCredential,
+    SetDefaultNamespace,
     UpgradePassword,
 )
+from cluster.model.backup_entries import decode_entry
 from cluster.model.definition_commands import DeclareExchange, PutUser
 from plait.wire.errors import Unavailable
 from plait.wire.passwords import hash_password, import_hash
@@ -62,3 +68,22 @@ def test_setting_the_admin_password_at_startup_keeps_its_tags():
     apply(catalogue, PutAccount("admin", IMPORTED, False, ["monitoring"], 0))
     apply(catalogue, ENABLE)
     assert catalogue.definitions.users.get("admin").tags == ("administrator", "monitoring")
+
+
+def test_rights_namespace_and_credential_survive_snapshot_and_backup():
+    catalogue, copy, restored = cluster(7), Catalogue(), cluster(7)
+    for command in (
+        SetCredential("kim", "SCRAM-SHA-512", HASH.replace("256", "512", 1), 0),
+        SetDefaultNamespace("kim", "shop", 0),
+        ChangeRights("/", "kim", False, {"view": "a*", "group": "g", "acls": "topic read b"}, 0),
+    ):
+        assert isinstance(apply(cluster(6), command).error, Unavailable)
+        assert apply(catalogue, command).changed
+    copy.restore(catalogue.snapshot())
+    for entry in map(decode_entry, encoded_entries(catalogue)):
+        for command in restore_commands(entry, restored, 0, []):
+            assert apply(restored, command).error is None
+    for each in (copy, restored):
+        users = each.definitions.users
+        assert users.all() == catalogue.definitions.users.all()
+        assert users.permissions("kim", "/") == Permissions("", "", "", "a*", "g", "", "topic read b")
