@@ -190,7 +190,7 @@ class Session(PipelinedSession[memoryview, Request]):
         if self.closing:  # the client left before the task of its login began
             self.login.close()
             return
-        broker = BrokerSession(self.node, self.login.principal, "")
+        broker = BrokerSession(self.node, self.login.principal, self.login.principal.namespace)
         if self.established:
             self.broker.close()
         self.broker, self.established, self.bare_tokens = broker, True, False

@@ -34,7 +34,7 @@ async def create_topics(request: Request) -> Response:
         check_new_name(name)
         given = values_of(topic.configs)
         settings = _layout(request, topic) | new_topic_settings(request, given)
-        broker.topology.check_settings("topic", name, settings)
+        broker.topology.check_settings("topic", name, settings, is_new=True)
         result = {
             "num_partitions": settings["partitions"],
             "replication_factor": settings.get("replicas") or broker.topology.default_replicas(),

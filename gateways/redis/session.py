@@ -349,7 +349,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if not self.established or login.principal != self.login.principal:
             if self.established:
                 self.broker.close()
-            self.broker = BrokerSession(self.node, login.principal, "")
+            self.broker = BrokerSession(self.node, login.principal, login.principal.namespace)
         self.login.close()
         self.login, self.established, self.logged_in = login, True, True
 

@@ -28,7 +28,7 @@ from replication.runtime.promise import Promise, rejected
 class SessionPublisher(GuardedService):
     def new_producer(self) -> Promise[tuple[int, int]]:
         self._guard.require_producer()
-        return self._broker.publisher.new_producer()
+        return self._broker.publisher.new_producer(self._guard.user)
 
     def publish(
         self,
@@ -41,7 +41,7 @@ class SessionPublisher(GuardedService):
         is_alone: bool = False,
     ) -> Promise[Published]:
         return self._broker.publisher.publish(
-            self._guard.key("write", name), partition, batch, client, wait_ms, flow, is_alone
+            self._guard.publish_key(name, batch), partition, batch, client, wait_ms, flow, is_alone
         )
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
@@ -103,12 +103,12 @@ class SessionConsumerService(GuardedService):
     ) -> Promise[Attachment]:
         """Attach a consumer. It ends with PermissionDenied when the user loses read permission."""
         guard = self._guard
-        key, subscription = guard.key("read", name), guard.names.qualify(subscription)
+        key, subscription = guard.key("read", name), guard.group_key(subscription)
 
         def attached(promise: Promise[Attachment]) -> None:
             if promise.value is not None:
                 self._holders.add_attachment(key, subscription, options.prefetch, promise.value)
-                guard.watch_attachment(key, promise.value)
+                guard.watch_attachment(key, promise.value, subscription)
 
         promise = self._broker.consumers.attach(key, subscription, options, deliver, on_closed)
         promise.then(attached)
@@ -121,7 +121,7 @@ class SessionReceiver(GuardedService):
         self._holders = holders
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
-        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
 
         def received(promise: Promise[ReceivedRecords]) -> None:
             if promise.value is not None and promise.value.runs:
@@ -145,5 +145,5 @@ class SessionReceiver(GuardedService):
         items: Sequence[tuple[int, int, int]],
         text: str = "",
     ) -> Promise[Settled]:
-        key, subscription = self._guard.key("read", name), self._guard.names.qualify(subscription)
+        key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
         return self._broker.receiver.settle(key, subscription, source, partition, action, span_ms, items, text)

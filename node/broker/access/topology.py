@@ -95,9 +95,10 @@ class SessionTopology(GuardedService):
         key = self._guard.names.qualify(name)
         return [right for right in RIGHTS if self._guard.may(key, right)]
 
-    def check_settings(self, kind: Kind, name: str, settings: dict[str, Any]) -> None:
+    def check_settings(self, kind: Kind, name: str, settings: dict[str, Any], is_new: bool = False) -> None:
         """Raise PlaitError if the user may not configure a topic or queue, or its name or settings are invalid."""
-        check_topic_name(self._guard.key("configure", name))
+        may_create = is_new and self._guard.may(self._guard.names.qualify(name), "create")
+        check_topic_name(self._guard.key("create" if may_create else "configure", name))
         settings_from(kind, settings, self._broker.limits.max_record_bytes)
 
     def active_nodes(self) -> dict[int, int]:
