@@ -6,6 +6,7 @@ from typing import Any
 
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch_positions import FetchPositions
+from gateways.kafka.leader_hints import HINTED, add_hint
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
@@ -16,6 +17,7 @@ from plait.wire.batch.header import CONTROL, CRC_START, START, TRANSACTIONAL, as
 from plait.wire.errors import PlaitError
 
 FIRST_VERSION_WITH_IDS = 13
+FIRST_VERSION_WITH_HINTS = 16
 
 
 async def fetch(request: Request) -> Response:
@@ -33,16 +35,14 @@ async def fetch(request: Request) -> Response:
     for (topic_id, _), each in seen.items():
         positions.record(topic_id, each)
     aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
-    return {
-        "responses": [
-            {
-                "topic": topic.topic,
-                "topic_id": topic.topic_id,
-                "partitions": [_response(request, each, aborted) for each in fetches],
-            }
-            for topic, fetches in zip(body.topics, by_topic, strict=True)
-        ]
-    }
+    response: Response = {"responses": []}
+    for topic, fetches in zip(body.topics, by_topic, strict=True):
+        results = [_response(request, each, aborted) for each in fetches]
+        response["responses"].append({"topic": topic.topic, "topic_id": topic.topic_id, "partitions": results})
+        for result in results:
+            if result.get("error_code") in HINTED and request.version >= FIRST_VERSION_WITH_HINTS:
+                add_hint(request, response, topic.topic_id, result["partition_index"], result)
+    return response
 
 
 def reads_uncommitted(body: Any) -> bool:

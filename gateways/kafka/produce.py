@@ -9,6 +9,7 @@ import structlog
 
 from cluster.model.topic_settings import stamps_append_time
 from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.leader_hints import HINTED, add_hint
 from gateways.kafka.schemas.produce import PRODUCE
 from gateways.kafka.sequences import SequenceRuns
 from gateways.kafka.session import Handlers, Request, Response, Session
@@ -53,7 +54,7 @@ class _Produce:
         self._request = request
         self._producer = request.session.state(_Producer)
         self._topics = request.session.state(Topics)
-        self._responses: list[Response] = []
+        self._body: Response = {"responses": []}
         self._pending = 1  # until all batches are submitted
         self._throttle_ms = 0
         self._failure = ""
@@ -63,7 +64,7 @@ class _Produce:
         for topic in body.topic_data:
             key = topic.topic_id if self._request.version >= TOPIC_IDS_SINCE else topic.name
             results: list[Response] = []
-            self._responses.append(
+            self._body["responses"].append(
                 {"name": topic.name, "topic_id": topic.topic_id, "partition_responses": results}
             )
             for partition in topic.partition_data:
@@ -85,7 +86,7 @@ class _Produce:
                 (key, partition), header, partial(self._publish, key, partition, batch, result)
             )
         self.response.when_abandoned(promise.abandon)
-        promise.then(partial(self._on_result, batch, result))
+        promise.then(partial(self._on_result, key, batch, result))
 
     def _check(self, batch: memoryview | bytes) -> BatchHeader:
         acks = self._request.body.acks
@@ -127,7 +128,9 @@ class _Produce:
             return True
         return self._producer.batches_pending == 1 and self._topics.seems_cut_off()
 
-    def _on_result(self, batch: memoryview | bytes, result: Response, promise: Promise[Published]) -> None:
+    def _on_result(
+        self, key: str | bytes, batch: memoryview | bytes, result: Response, promise: Promise[Published]
+    ) -> None:
         self._producer.batches_pending -= 1
         if promise.error is None:
             published = promise.result()
@@ -140,6 +143,9 @@ class _Produce:
             if result["error_code"] in _RETRIED and read_header(batch).producer_id < 0:
                 # Requests that are still unread would overtake the retry. The client resends them all in order.
                 self._request.session.close_after_responses()
+            elif result["error_code"] in HINTED:
+                # Never without idempotence: at the new leader, later batches would overtake those still in flight.
+                add_hint(self._request, self._body, key, result["index"], result)
         self._count_down()
 
     def _code(self, error: Exception, batch: memoryview | bytes) -> Code:
@@ -156,7 +162,8 @@ class _Produce:
         session = self._request.session
         session.throttle(self._throttle_ms)
         if self._request.body.acks:
-            self.response.resolve({"responses": self._responses, "throttle_time_ms": self._throttle_ms})
+            self._body["throttle_time_ms"] = self._throttle_ms
+            self.response.resolve(self._body)
             return
         if self._failure and session.closing:
             _logger.warning("records with acks=0 were dropped", client=session.client, error=self._failure)
