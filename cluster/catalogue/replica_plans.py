@@ -7,10 +7,11 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
-from cluster.model.topic_settings import pinned_node
+from cluster.model.topic_settings import REPLICAS_MAX, pinned_node
 from cluster.placement import rebalance
 from cluster.placement.assignment import Assignment, Placement, Replica
-from cluster.placement.placer import metadata_voters
+from cluster.placement.placer import metadata_voters, pick
+from plait.wire.errors import BadRequest
 
 
 class ReplicaPlans:
@@ -33,12 +34,30 @@ class ReplicaPlans:
         if group == METADATA_GROUP:
             return rebalance.plan_metadata_reassignment(assignment, self.cluster)
         found = self._catalogue.partition_of(group)
-        if found is None or self.cluster.is_healthy(pinned_node(found[0].settings)):
+        if found is None or self.cluster.is_healthy(pinned_node(found[0].settings)) or self._stays(assignment):
             return None
         topic, partition = found
         return rebalance.plan_reassignment(
             assignment, self._factor(group), self.cluster, topic.groups[0], partition
         )
+
+    def requested_placement(self, assignment: Assignment, nodes: Sequence[int]) -> list[Placement]:
+        """Return the placement on the nodes that an administrator named. Raises BadRequest."""
+        cluster, host_of = self.cluster, self._catalogue.host_of
+        hosts = set(map(host_of, nodes))
+        if not 0 < len(nodes) <= REPLICAS_MAX or len(hosts) < len(nodes):
+            raise BadRequest(f"name 1 to {REPLICAS_MAX} nodes on distinct hosts, not {list(nodes)!r:.100}")
+        for node in nodes:
+            if not cluster.is_healthy(node):
+                raise BadRequest(
+                    f"node {node} is unknown, dead or draining; choose from {sorted(cluster.healthy)}"
+                )
+        others = [cluster.loads[node] for node in sorted(cluster.healthy) if host_of(node) not in hosts]
+        held = [load for load in others if load.node in assignment.nodes]
+        free = [load for load in others if load.node in cluster.up]
+        missing = self._requested_factor(len(nodes)) - len(nodes)
+        added = pick(missing, held or free, [cluster.loads[node] for node in nodes])
+        return [Placement(node, True) for node in (*nodes, *(load.node for load in added))]
 
     def wanted_replicas(self, group: int) -> int:
         """Return how many replicas of a group should be in sync."""
@@ -54,6 +73,8 @@ class ReplicaPlans:
             return not self.cluster.has_majority(assignment.placements)
         if group == METADATA_GROUP:
             return rebalance.is_metadata_deferred(assignment, self.cluster)
+        if self._stays(assignment):
+            return False
         cluster = self.cluster
         if found := self._catalogue.partition_of(group):
             assignment, cluster = cluster.for_partition(assignment, found[0].groups[0], found[1])
@@ -62,7 +83,21 @@ class ReplicaPlans:
             self._deferred[key] = rebalance.is_deferred(assignment, key[1], cluster)
         return self._deferred[key]
 
+    def _stays(self, assignment: Assignment) -> bool:
+        """Return whether an administrator placed a group, and it needs no repair."""
+        is_whole = bool(assignment.requested) and len(assignment.voters) == self._requested_factor(
+            assignment.requested
+        )
+        return is_whole and all(map(self.cluster.is_healthy, assignment.nodes))
+
+    def _requested_factor(self, replicas: int) -> int:
+        """Two replicas get a third, as in `Catalogue.replication_factor`."""
+        return 3 if replicas == 2 and self._size >= 3 else replicas
+
     def _factor(self, group: int) -> int | None:
+        assignment = self._catalogue.assignment(group)
+        if assignment is not None and assignment.requested:
+            return self._requested_factor(assignment.requested)
         found = self._catalogue.partition_of(group)
         return self._catalogue.replication_factor(found[0].settings, self._size) if found is not None else None
 

@@ -15,6 +15,8 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from plait.wire.errors import BadRequest
+
 INITIAL_REPLICAS_MAX = 7
 """Maximum initial replicas of a Raft group. Replicas added later have higher ids."""
 
@@ -33,6 +35,13 @@ class Replica(NamedTuple):
     """True for a voter, False for a learner."""
 
 
+class Origin(NamedTuple):
+    """What a cancellation restores."""
+
+    placements: tuple[Placement, ...]
+    requested: int
+
+
 class Assignment(Struct, frozen=True):
     initial: tuple[Replica, ...]
     """The members that the group began with."""
@@ -45,6 +54,10 @@ class Assignment(Struct, frozen=True):
     """Starts at 1 and increases with each reassignment."""
     settled: bool = True
     """False while a reassignment is in progress."""
+    requested: int = 0
+    """The number of replicas that an administrator placed, or 0. Only repairs move those."""
+    origin: Origin | None = None
+    """Set while a move that an administrator requested is in progress."""
 
     @property
     def voters(self) -> dict[int, int]:
@@ -111,8 +124,17 @@ class Assignment(Struct, frozen=True):
             settled=False,
         )
 
+    def on_request(self, placements: Sequence[Placement], replicas: int) -> Assignment:
+        """Return the assignment after an administrator's request. Zero `replicas` cancel the move in progress."""
+        if replicas:
+            origin = self.origin or Origin(self.placements, self.requested)
+            return replace(self.reassigned(placements), requested=replicas, origin=origin)
+        if self.origin is None:
+            raise BadRequest("no requested move is in progress; nothing was changed")
+        return replace(self.reassigned(self.origin.placements), requested=self.origin.requested, origin=None)
+
     def completed(self) -> Assignment:
-        return replace(self, leaving=(), settled=True)
+        return replace(self, leaving=(), settled=True, origin=None)
 
 
 def initial_assignment(placements: Sequence[Placement]) -> Assignment:

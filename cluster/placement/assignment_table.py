@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
 import cbor2
+from msgspec.structs import replace
 
 from cluster.model.nodes import Node
-from cluster.placement.assignment import Assignment, Replica
+from cluster.placement.assignment import Assignment, Origin, Placement, Replica
 from cluster.placement.placer import NodeLoad
 
 
@@ -57,6 +58,13 @@ class Assignments:
             self._unsettled[group] = None
         self._encoded[group] = _encode(group, assignment)
 
+    def release(self, groups: Sequence[int]) -> bool:
+        """Give groups that an administrator placed back to rebalancing. Return whether there were any."""
+        placed = [group for group in groups if self._by_group[group].requested]
+        for group in placed:
+            self.put(group, replace(self._by_group[group], requested=0, origin=None))
+        return bool(placed)
+
     def drop(self, group: int) -> None:
         self._count(group, -1)
         del self._by_group[group], self._encoded[group]
@@ -89,10 +97,16 @@ class Assignments:
 def _encode(group: int, assignment: Assignment) -> bytes:
     lists = (assignment.initial, assignment.target, assignment.leaving)
     row: list[Any] = [group, *([list(replica) for replica in each] for each in lists)]
-    return cbor2.dumps([*row, assignment.next_replica, assignment.epoch, assignment.settled], canonical=True)
+    row += [assignment.next_replica, assignment.epoch, assignment.settled]
+    if assignment.requested:  # only from feature level 7 on
+        row += [assignment.requested, assignment.origin]
+    return cbor2.dumps(row, canonical=True)
 
 
 def _decode(encoded: bytes) -> tuple[int, Assignment]:
-    group, *lists, next_replica, epoch, settled = cbor2.loads(encoded)
-    initial, target, leaving = (tuple(Replica(*replica) for replica in each) for each in lists)
-    return group, Assignment(initial, target, leaving, next_replica, epoch, settled)
+    group, *row = cbor2.loads(encoded)
+    initial, target, leaving = (tuple(Replica(*replica) for replica in each) for each in row[:3])
+    next_replica, epoch, settled = row[3:6]
+    requested, stored = row[6:] or (0, None)
+    origin = Origin(tuple(Placement(*each) for each in stored[0]), stored[1]) if stored else None
+    return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin)

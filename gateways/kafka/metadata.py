@@ -11,7 +11,7 @@ from gateways.kafka.schema import NO_UUID
 from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, DESCRIBE_TOPIC_PARTITIONS, FIND_COORDINATOR, METADATA
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import new_topic_settings
-from gateways.kafka.topics import NO_NODE, Topics, check_new_name, unconfirmed_error
+from gateways.kafka.topics import NO_NODE, Topics, check_new_name, check_not_internal, unconfirmed_error
 from node.broker import TopicView
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
 
@@ -67,7 +67,10 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
 
     async def create(name: str) -> None:
         try:
+            check_not_internal(name)
             await request.broker.admin.create("topic", name, settings).wait()
+        except KafkaError as error:
+            failures[name] = error
         except PlaitError as error:
             if not (error.retriable or error.unknown or isinstance(error, AlreadyExists | NotFound)):
                 failures[name] = error
@@ -115,12 +118,12 @@ async def describe_topic_partitions(request: Request) -> Response:
     return {"topics": described}
 
 
-def _listed(replicas: dict[int, bool], topic: TopicView, leader: int) -> dict[int, bool]:
-    """Leave out the third replica that a topic with replication factor 2 has.
+def _listed(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bool]:
+    """Leave out the third replica that a partition with replication factor 2 has.
 
     Tools such as Terraform take the length of the list for the factor, and would try to correct a 3.
     """
-    if topic.settings.replicas != 2 or len(replicas) <= 2:
+    if factor != 2 or len(replicas) <= 2:
         return replicas
     first, second, *others = replicas
     return {node: replicas[node] for node in (first, leader if leader in others else second)}
@@ -131,7 +134,7 @@ def _describe(request: Request, topic: TopicView, with_rights: bool, page: slice
     partitions = []
     for number in range(topic.partitions)[page or slice(None)]:
         leader, epoch = topics.leader(topic, number)
-        replicas = _listed(topology.replicas(topic, number), topic, leader)
+        replicas = _listed(topology.replicas(topic, number), topology.replication_factor(topic, number), leader)
         partitions.append(
             {
                 "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,

@@ -13,7 +13,7 @@ from gateways.kafka.schema import NO_UUID
 from gateways.kafka.schemas.topic_admin import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_TOPICS
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs, new_topic_settings
-from gateways.kafka.topics import Topics, check_new_name
+from gateways.kafka.topics import Topics, check_new_name, check_not_internal
 from node.broker import PARTITIONS_MAX, REPLICAS_MAX
 from plait.wire.errors import AlreadyExists, NotFound
 
@@ -32,6 +32,7 @@ async def create_topics(request: Request) -> Response:
         if topics.get(name) is not None:
             raise exists
         check_new_name(name)
+        check_not_internal(name)
         given = values_of(topic.configs)
         settings = _layout(request, topic) | new_topic_settings(request, given)
         broker.topology.check_settings("topic", name, settings, is_new=True)

@@ -15,6 +15,9 @@ from plait.wire.errors import PlaitError
 NO_NODE = -1
 REFRESH_S = 0.5
 """How long a request waits for the local catalogue to catch up before it uses what the node knows."""
+METADATA_TOPIC = "__cluster_metadata"
+KAFKA_INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state", METADATA_TOPIC)
+"""Tools would take an empty topic of such a name to mean that there are no groups or transactions."""
 _NAME = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
 
 
@@ -74,11 +77,7 @@ class Topics:
 
     def check_leader(self, topic: TopicView, partition: int, current_leader_epoch: int = -1) -> int:
         """Return the leader epoch. Raises KafkaError unless Metadata sends the partition's clients here."""
-        if not 0 <= partition < len(topic.groups):
-            raise KafkaError(
-                Code.UNKNOWN_TOPIC_OR_PARTITION,
-                f"{topic.name} has the partitions 0 to {topic.partitions - 1}, not {partition}",
-            )
+        check_partition(topic, partition)
         node_id, epoch = self.leader(topic, partition)
         if node_id != self._node_id:
             raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, f"this node does not lead {topic.name}-{partition}")
@@ -86,6 +85,22 @@ class Topics:
             code = Code.FENCED_LEADER_EPOCH if current_leader_epoch < epoch else Code.UNKNOWN_LEADER_EPOCH
             raise KafkaError(code, f"the leader epoch is {epoch}, not {current_leader_epoch}")
         return epoch
+
+
+def check_partition(topic: TopicView, partition: int) -> None:
+    if not 0 <= partition < len(topic.groups):
+        raise KafkaError(
+            Code.UNKNOWN_TOPIC_OR_PARTITION,
+            f"{topic.name} has the partitions 0 to {topic.partitions - 1}, not {partition}",
+        )
+
+
+def check_not_internal(name: str) -> None:
+    if name in KAFKA_INTERNAL:
+        raise KafkaError(
+            Code.INVALID_TOPIC_EXCEPTION,
+            f"{name} is one of Kafka's internal topics, which Plait does not have; choose another name",
+        )
 
 
 def check_new_name(name: str) -> None:

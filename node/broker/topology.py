@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
 from cluster.catalogue.machine import METADATA_GROUP
+from cluster.catalogue.replica_plans import ReplicaPlans
+from cluster.model.move_commands import RequestMove
 from cluster.placement.leader_lookup import Leader
-from node.broker.service import BrokerContext, BrokerService
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_of
+from node.metadata.quorum import Quorum
 from node.raft_groups.announcements import Address, Announcements
+from plait.wire.errors import NotFound
 from replication.runtime.promise import Promise
 from replication.storage.store import Store
 
@@ -25,7 +29,7 @@ class Endpoint(Struct, frozen=True):
 
 
 class Topology(BrokerService):
-    """Answers without contacting another node, except in `refresh` (`Broker.topology`)."""
+    """Answers without contacting another node, except where it returns a promise (`Broker.topology`)."""
 
     def __init__(self, context: BrokerContext, announcements: Announcements, store: Store) -> None:
         super().__init__(context)
@@ -40,6 +44,26 @@ class Topology(BrokerService):
     def refresh(self) -> Promise[None]:
         """Bring the local catalogue up to date."""
         return self._spawn("refresh", self._metadata.read_barrier())
+
+    def quorum(self) -> Promise[Quorum]:
+        return self._spawn("quorum", self._metadata.quorum())
+
+    @spawned("move")
+    async def request_move(self, group: int, nodes: Sequence[int] | None) -> None:
+        """Start to move a partition to `nodes`, with the preferred leader first, or cancel its move with None.
+
+        Fails with BadRequest if the nodes cannot take it, or if there is no move to cancel.
+        """
+        assignment = self._catalogue.assignment(group)
+        if assignment is None:
+            raise NotFound("the topic was deleted; nothing was changed")
+        placements = list(assignment.placements)
+        if nodes is not None:
+            placements = ReplicaPlans(self._catalogue, self._peers.is_up).requested_placement(assignment, nodes)
+        places = [[node, int(votes)] for node, votes in placements]
+        await self._metadata.submit(
+            RequestMove(group, assignment.epoch, places, [], self._clock.wall_ms(), len(nodes or ()))
+        )
 
     def endpoints(self, listener: str) -> list[Endpoint]:
         """List the live and just lost nodes that have a listener, by node id.

@@ -174,7 +174,10 @@ class Controller(Actor):
         return places is not None
 
     def _reassign(self, group: int, assignment: Assignment, places: list[Placement]) -> None:
-        _logger.info("group is assigned anew", group=group, nodes=[place.node for place in places])
+        nodes = [place.node for place in places]
+        if assignment.requested:
+            _logger.warning("a requested placement needs repair", group=group, old=assignment.nodes, new=nodes)
+        _logger.info("group is assigned anew", group=group, nodes=nodes)
         self._propose(Reassign(group, assignment.epoch, [[node, int(votes)] for node, votes in places], [], 0))
 
     def _plans(self) -> ReplicaPlans:

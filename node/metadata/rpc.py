@@ -1,7 +1,7 @@
 """Forward catalogue commands and linearizable reads to the catalogue's leader.
 
 `submit` returns [version, result type, *fields]. `read` returns [version], which the caller must apply before
-reading its local catalogue.
+reading its local catalogue. `quorum` returns the fields of a `Quorum`.
 """
 
 from __future__ import annotations
@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from msgspec import convert, to_builtins
+
 from cluster.catalogue.machine import ProducerBlock, Result, Value
 from cluster.catalogue.topics import Topic
 from cluster.model.nodes import Node
 from cluster.model.topic_settings import settings_from, settings_to_store
+from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest, PlaitError, from_wire
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
@@ -33,12 +36,17 @@ class CatalogueRpc:
     """Forwards cluster metadata reads and writes to the leader, and serves those forwarded to this node."""
 
     def __init__(
-        self, peers: Peers, submit: Callable[[bytes], Promise[Result]], read: Callable[[], Promise[int]]
+        self,
+        peers: Peers,
+        submit: Callable[[bytes], Promise[Result]],
+        read: Callable[[], Promise[int]],
+        quorum: Callable[[], Promise[Quorum]],
     ) -> None:
-        """`submit` and `read` handle incoming requests on the local replica."""
+        """`submit`, `read` and `quorum` handle incoming requests on the local replica."""
         self._peers = peers
         self._submit_local = submit
         self._read_local = read
+        self._quorum_local = quorum
         peers.serve(CHANNEL, self._serve)
 
     async def submit(self, node: int, command: bytes) -> Outcome:
@@ -51,12 +59,18 @@ class CatalogueRpc:
         head, _ = await self._peers.call(node, CHANNEL, ["read"], timeout_ms=READ_TIMEOUT_MS).wait()
         return int(head[0])
 
+    async def quorum(self, node: int) -> Quorum:
+        head, _ = await self._peers.call(node, CHANNEL, ["quorum"], timeout_ms=READ_TIMEOUT_MS).wait()
+        return convert(head, Quorum)
+
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
             case ["submit"]:
                 return self._submit_local(bytes(payload)).map(lambda result: (_encode(result), []))
             case ["read"]:
                 return self._read_local().map(lambda version: ([version], []))
+            case ["quorum"]:
+                return self._quorum_local().map(lambda quorum: (list(to_builtins(quorum)), []))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
 

@@ -40,6 +40,7 @@ from cluster.model.features import check_features
 from cluster.model.nodes import Node
 from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
 from node.metadata.copier import CatalogueCopier
+from node.metadata.quorum import Quorum, quorum_of
 from node.metadata.rpc import CatalogueRpc
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.leader_hints import LeaderHints
@@ -88,7 +89,7 @@ class Metadata:
         self._clock = environment.clock
         self._tasks = environment.tasks
         self._peers = peers
-        self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version)
+        self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version, self._confirmed_quorum)
         self.copier = CatalogueCopier(
             environment, peers, self.catalogue, self._raft_leader, self.apply_command, self._install_snapshot
         )
@@ -257,6 +258,11 @@ class Metadata:
         except OutcomeUnknown:  # a read changes nothing, so its outcome is never unknown
             raise Unavailable(f"{cause}; nothing was done; try again") from None
 
+    async def quorum(self) -> Quorum:
+        """Ask the catalogue's leader for the state of its Raft group. Raises PlaitError."""
+        leader = self._remote_leader()
+        return await (self._rpc.quorum(leader) if leader else self._confirmed_quorum().wait())
+
     # CommandMachine interface
 
     def apply_command(self, index: int, command: bytes) -> Result | None:
@@ -324,6 +330,9 @@ class Metadata:
     def _confirmed_version(self) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see."""
         return self.replica.when_current(lambda: self.catalogue.version)
+
+    def _confirmed_quorum(self) -> Promise[Quorum]:
+        return self.replica.when_current(lambda: quorum_of(self.replica.group))
 
     async def wait_for_version(self, version: int) -> None:
         """Wait until the local catalogue reaches `version`. Raises OutcomeUnknown after CATCH_UP_MS."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -9,11 +10,13 @@ from msgspec import Struct
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
-from cluster.model.topic_settings import Kind, Settings, settings_from
+from cluster.model.topic_settings import REPLICAS_MAX, Kind, Settings, pinned_node, settings_from
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS, Right
 from node.broker.topology import Endpoint
+from node.metadata.quorum import Quorum
+from plait.wire.errors import BadRequest
 from replication.runtime.promise import Promise
 
 
@@ -128,6 +131,44 @@ class SessionTopology(GuardedService):
         topology = self._broker.topology
         return {node: topology.is_up(node) for node in topology.replicas(topic.groups[partition])}
 
+    def replication_factor(self, topic: TopicView, partition: int) -> int:
+        """Return the number of replicas that was asked for, which is 2 also where Plait adds a third."""
+        assignment = self._guard.catalogue.assignment(topic.groups[partition])
+        if assignment is None:
+            return 0
+        return min(assignment.requested or topic.settings.replicas or REPLICAS_MAX, len(assignment.voters))
+
+    def moving(self) -> list[tuple[TopicView, int]]:
+        """List the partitions whose replicas are moving, of the topics and queues that the user may see."""
+        self._guard.require_login()
+        catalogue = self._guard.catalogue
+        partitions = filter(None, map(catalogue.partition_of, catalogue.assignments.unsettled))
+        return [(view, number) for topic, number in partitions if (view := self._if_visible(topic))]
+
+    def move(self, topic: TopicView, partition: int) -> tuple[list[int], list[int]] | None:
+        """Return a partition's nodes before and after the requested move that is in progress, if any."""
+        assignment = self._guard.catalogue.assignment(topic.groups[partition])
+        if assignment is None or assignment.origin is None:
+            return None
+        return [each.node for each in assignment.origin.placements], assignment.nodes
+
+    def check_may_move(self) -> None:
+        self._guard.require_administrator("move replicas")
+
+    def request_move(self, topic: TopicView, partition: int, nodes: Sequence[int] | None) -> Promise[None]:
+        self._guard.administer("move replicas", topic.name, partition=partition, nodes=f"{nodes!r:.100}")
+        if pinned_node(topic.settings):
+            raise BadRequest(f"{topic.name} is an exclusive queue, which stays on its connection's node")
+        return self._broker.topology.request_move(topic.groups[partition], nodes)
+
+    def quorum(self) -> Promise[Quorum]:
+        self._require_monitor()
+        return self._broker.topology.quorum()
+
+    def peer_addresses(self) -> dict[int, str]:
+        self._require_monitor()
+        return {node.node_id: node.peer for node in self._guard.catalogue.nodes()}
+
     def replica_bytes(self) -> dict[str, dict[int, int]]:
         """Return the log size of each replica on this node, by topic and partition. Only for administrators."""
         self._guard.require_administrator("describe a node's storage")
@@ -146,6 +187,10 @@ class SessionTopology(GuardedService):
     def controller(self, listener: str) -> int:
         self._guard.require_login()
         return self._broker.topology.controller(listener)
+
+    def _require_monitor(self) -> None:
+        if not self._guard.monitors:
+            self._guard.require_administrator("see the cluster's status")
 
     def _if_visible(self, topic: Topic) -> TopicView | None:
         guard = self._guard

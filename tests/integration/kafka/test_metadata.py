@@ -14,11 +14,13 @@ from gateways.kafka.schemas.metadata import (
     FIND_COORDINATOR,
     METADATA,
 )
+from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
 from plait.config.settings import Settings
 from plait.config.startup import find_addresses
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaBroker, running
+from tests.integration.kafka.fetch_helpers import fetch, values
 from tests.integration.kafka.raw import RawClient
 
 
@@ -42,6 +44,19 @@ def test_every_version_creates_a_topic_and_names_its_leader(broker, raw, name):
 @pytest.mark.parametrize("bad", ["", ".", "a b", "x" * 250, "plait.reserved"], ids=lambda name: name[:20])
 def test_invalid_names_are_not_created(raw, bad):
     assert describe(raw, bad, create=True).error_code == Code.INVALID_TOPIC_EXCEPTION
+
+
+@pytest.mark.parametrize("internal", ["__consumer_offsets", "__transaction_state", "__share_group_state"])
+def test_kafkas_internal_topics_are_not_created_but_a_users_topic_of_that_name_works(broker, raw, internal):
+    assert describe(raw, internal, create=True).error_code == Code.INVALID_TOPIC_EXCEPTION
+    (created,) = raw.call(CREATE_TOPICS, 7, topics=[{"name": internal, "num_partitions": 1}]).topics
+    assert "internal topics" in created.error_message
+    assert describe(raw, internal).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+    with broker.native() as client:
+        client.topic(internal).publish(b"kept")
+        assert describe(raw, internal, create=True).error_code == Code.NONE
+        assert values(fetch(raw, internal, 0)[0]) == [b"kept"]
+    assert raw.call(DELETE_TOPICS, 5, topic_names=[internal]).responses[0].error_code == Code.NONE
 
 
 def test_a_recreated_topic_has_another_id(broker, raw, name):

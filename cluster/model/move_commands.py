@@ -1,0 +1,14 @@
+"""The catalogue command with which an administrator moves a partition's replicas."""
+
+from __future__ import annotations
+
+from cluster.model.command_table import CATALOGUE, command
+from cluster.model.commands import Reassign
+
+
+@command(CATALOGUE, 360, since=7)
+class RequestMove(Reassign, frozen=True):
+    """A reassignment that rebalancing leaves in place, and that can be cancelled until it completes."""
+
+    replicas: int
+    """The number of replicas that the administrator named, or 0 to cancel the move in progress."""

@@ -1,0 +1,81 @@
+"""AlterPartitionReassignments and ListPartitionReassignments. Neither sees the moves that Plait plans itself."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Any
+
+from gateways.kafka.admin_requests import AdminRequest
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS, LIST_PARTITION_REASSIGNMENTS
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.topics import Topics, check_partition
+from plait.wire.errors import BadRequest
+
+
+async def alter_partition_reassignments(request: Request) -> Response:
+    body, topology = request.body, request.broker.topology
+    admin, may_resize = AdminRequest(request, body.timeout_ms), body.allow_replication_factor_change
+    topology.check_may_move()
+
+    async def alter(item: tuple[str, Any]) -> None:
+        topic, number, nodes = (
+            request.session.state(Topics).find(item[0]),
+            item[1].partition_index,
+            item[1].replicas,
+        )
+        check_partition(topic, number)
+        if nodes is None and topology.move(topic, number) is None:
+            raise KafkaError(Code.NO_REASSIGNMENT_IN_PROGRESS, f"{topic.name}-{number} is not being reassigned")
+        if nodes and not may_resize and len(nodes) != (factor := topology.replication_factor(topic, number)):
+            raise KafkaError(
+                Code.INVALID_REPLICATION_FACTOR,
+                f"this changes the replication factor from {factor} to {len(nodes)}",
+            )
+        try:
+            await admin.call(lambda: topology.request_move(topic, number, nodes))
+        except BadRequest as error:
+            code = Code.NO_REASSIGNMENT_IN_PROGRESS if nodes is None else Code.INVALID_REPLICA_ASSIGNMENT
+            raise KafkaError(code, request.message(error)) from None
+
+    items = [(topic.name, partition) for topic in body.topics for partition in topic.partitions]
+    by_topic: dict[str, list[Response]] = {}
+    for result in await admin.each(items, _identify, alter):
+        by_topic.setdefault(result.pop("name"), []).append(result)
+    return {
+        "allow_replication_factor_change": may_resize,
+        "responses": [{"name": name, "partitions": results} for name, results in by_topic.items()],
+    }
+
+
+def _identify(item: tuple[str, Any]) -> dict[str, Hashable]:
+    return {"name": item[0], "partition_index": item[1].partition_index}
+
+
+async def list_partition_reassignments(request: Request) -> Response:
+    """Any user may list the moves of the topics that it sees, because `kafka-topics --describe` does."""
+    body, topology = request.body, request.broker.topology
+    await AdminRequest(request, body.timeout_ms).call(topology.refresh)
+    wanted = {(each.name, number) for each in body.topics or () for number in each.partition_indexes}
+    by_topic: dict[str, list[Response]] = {}
+    for topic, number in topology.moving():
+        if (body.topics is None or (topic.name, number) in wanted) and (move := topology.move(topic, number)):
+            before, after = move
+            adding = [node for node in after if node not in before]
+            removing = [node for node in before if node not in after]
+            if adding or removing:
+                by_topic.setdefault(topic.name, []).append(
+                    {
+                        "partition_index": number,
+                        "replicas": after + removing,
+                        "adding_replicas": adding,
+                        "removing_replicas": removing,
+                    }
+                )
+    return {"topics": [{"name": name, "partitions": moves} for name, moves in by_topic.items()]}
+
+
+HANDLERS: Handlers = {
+    ALTER_PARTITION_REASSIGNMENTS: alter_partition_reassignments,
+    LIST_PARTITION_REASSIGNMENTS: list_partition_reassignments,
+}
