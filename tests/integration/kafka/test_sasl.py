@@ -104,8 +104,9 @@ def test_requests_out_of_order_are_refused(secured):
     with secured.raw() as client:
         assert client.call(SASL_AUTHENTICATE, 2).error_code == Code.ILLEGAL_SASL_STATE
     with secured.raw() as client:
-        response = client.call(SASL_HANDSHAKE, 1, mechanism="SCRAM-SHA-512")
-        assert (response.error_code, response.mechanisms) == (Code.UNSUPPORTED_SASL_MECHANISM, MECHANISMS)
+        response = client.call(SASL_HANDSHAKE, 1, mechanism="GSSAPI")
+        assert response.error_code == Code.UNSUPPORTED_SASL_MECHANISM
+        assert response.mechanisms == [*MECHANISMS, "SCRAM-SHA-512"]
     with secured.raw() as client:
         assert client.call(API_VERSIONS, 0).error_code == Code.NONE
         assert client.call(METADATA, 1) is None

@@ -1,0 +1,58 @@
+"""Rights and default namespaces that change on every node at once."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from node.broker import Grant
+from plait.wire.errors import PlaitError
+from tests.sim.cluster.gateways.workload import Client, Workload, outcome, surely
+
+if TYPE_CHECKING:
+    from tests.sim.cluster.gateways.world import GatewayWorld
+
+USER = "kim"
+HASH = "SCRAM-SHA-512$4096:c2FsdA==$c3RvcmVk:c2VydmVy"
+GROUPS_MAX = 60
+"""So that the patterns stay below their limit."""
+
+
+class Rights(Workload):
+    """Each confirmed grant must reserve its group on every node, also after restarts and snapshots."""
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        self._attempts = 0
+        self._reserved: list[str] = []
+
+    @property
+    def acknowledged(self) -> int:
+        return len(self._reserved)
+
+    async def run(self, client: Client) -> None:
+        broker = client.broker
+        while not self.healed.is_set():
+            await outcome(broker.users.set_credential(USER, "SCRAM-SHA-512", HASH))
+            await outcome(broker.permissions.set_default_namespace(USER, client.random.choice(("", "shop"))))
+            self._attempts += 1
+            group = f"g{self._attempts % GROUPS_MAX}"
+            rights = client.random.choice(({"group": [group]}, {"acls": [f"group read {group}"]}))
+            try:
+                await broker.permissions.grant(USER, Grant("", (), (), (), **rights)).wait()
+                self._reserved.append(group)
+                await self._check(client)
+            except PlaitError:
+                pass
+            await client.think()
+
+    async def _check(self, client: Client) -> None:
+        reserved = sorted(set(self._reserved))
+        credentials = await client.broker.users.credentials().wait()  # a read barrier
+        if lost := [group for group in reserved if not client.broker.access.is_reserved("", group)]:
+            self.broken(f"{client.name} lets everyone join the reserved groups {lost}")
+        if reserved and credentials.get(USER) != {"SCRAM-SHA-512": 4096}:
+            self.broken(f"{client.name} has the credentials {credentials}")
+
+    async def finish(self, client: Client) -> None:
+        await surely(client, partial(self._check, client))
