@@ -23,9 +23,9 @@ from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.policies import Policies
-from tests.sim.cluster.gateways.rights import Rights
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
+from tests.sim.cluster.gateways.rights import Rights
 from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan

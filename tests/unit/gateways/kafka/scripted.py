@@ -3,6 +3,7 @@
 from unittest.mock import Mock
 
 from cluster.admission.limits import NodePressure
+from cluster.auth.principal import ANONYMOUS
 from gateways.common.limits import ListenerLimits
 from gateways.kafka.metrics import Counters
 from gateways.kafka.options import KafkaOptions
@@ -16,6 +17,7 @@ class Scripted:
         """The requests whose handlers have run, each with the promise of its response."""
         self.driver, node = Mock(), Mock()
         node.auth.new_login.return_value.required = login_required
+        node.auth.new_login.return_value.principal = ANONYMOUS
         node.pressure = NodePressure()
         node.access.listeners = {}
         routes = {api.key: (api, self._handle) for api in apis}
