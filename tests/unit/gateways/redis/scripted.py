@@ -3,6 +3,7 @@
 from unittest.mock import Mock
 
 from cluster.admission.limits import NodePressure
+from cluster.auth.principal import ANONYMOUS
 from gateways.common.limits import ListenerLimits
 from gateways.redis.session import Context, Session
 from gateways.redis.table import Command, CommandTable, OverlapKind
@@ -22,6 +23,7 @@ class Scripted:
         env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
         node.pressure = NodePressure()
         node.auth.new_login.return_value.required = login_required
+        node.auth.new_login.return_value.principal = ANONYMOUS
         table = {
             "WRITE": Command(self._handle, -2, OverlapKind.APPEND),
             "READ": Command(self._handle, -1),
