@@ -53,6 +53,7 @@ from cluster.model.features import (
     check_features,
 )
 from cluster.model.kafka_configs import created_by_kafka
+from cluster.model.move_commands import RequestMove
 from cluster.model.nodes import Node, Nodes
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -458,7 +459,8 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_resize(command)
-        if settings == topic.declared:
+        released = bool(command.replicas) and self._assignments.release(topic.groups)
+        if settings == topic.declared and not released:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
@@ -573,9 +575,12 @@ class Catalogue:
         hosts = {self._members.find(node).host_id for node, _ in places}
         if command.group != METADATA_GROUP and len(hosts) < len(places):
             raise BadRequest(f"group {command.group} needs distinct hosts; nothing was changed")
+        if isinstance(command, RequestMove):
+            check_features(feature_to_apply(command), self.features)
+            changed = assignment.on_request(places, command.replicas)
+        else:
+            changed = assignment.reassigned(places, command.renew, numbered=command.group == METADATA_GROUP)
         self._bump_version(command.log_time_ms)
-        numbered = command.group == METADATA_GROUP
-        changed = assignment.reassigned(places, command.renew, numbered=numbered)
         self._assignments.put(command.group, changed)
         return self._topic_of(command.group)
 
